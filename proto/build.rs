@@ -1,28 +1,82 @@
-//! Compiles the protobuf definitions with protox, so that no machine needs protoc.
+//! Compiles the protobuf definitions with protox, so that no machine needs protoc, and lists their calls.
 
 use std::path::Path;
 
 use prost::Message as _;
+use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
-const API: [&str; 8] = [
-    "holdfast/v1/state.proto",
-    "holdfast/v1/masters.proto",
-    "holdfast/v1/changesources.proto",
-    "holdfast/v1/cluster.proto",
-    "holdfast/v1/watch.proto",
-    "holdfast/v1/pipeline.proto",
-    "holdfast/v1/stm.proto",
-    "holdfast/v1/objects.proto",
-];
+const API: &str = "proto/holdfast/v1";
 const PEER: [&str; 1] = ["holdfast/peer/v1/peer.proto"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
     let out = std::env::var("OUT_DIR")?;
-    let api = protox::compile(API, ["proto"])?;
+    let files = std::fs::read_dir(API)?.map(|entry| entry.map(|entry| entry.path()));
+    let mut files = files.collect::<Result<Vec<_>, _>>()?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
+    files.sort();
+    let api = protox::compile(files, ["proto"])?;
     std::fs::write(Path::new(&out).join("holdfast.v1.bin"), api.encode_to_vec())?;
+    std::fs::write(Path::new(&out).join("calls.rs"), calls_macro(&api))?;
     tonic_prost_build::configure().compile_fds(api)?;
     let peer = protox::compile(PEER, ["proto"])?;
     tonic_prost_build::configure().bytes(".holdfast.peer.v1").compile_fds(peer)?;
     Ok(())
+}
+
+/// The source of `for_each_call!`, which `src/lib.rs` describes.
+fn calls_macro(api: &FileDescriptorSet) -> String {
+    let calls: String = api.file.iter().map(calls).collect();
+    format!(
+        "/// Invokes a macro once for each call of the client API; see the [crate].\n\
+         #[macro_export]\nmacro_rules! for_each_call {{ ($each:ident) => {{\n{calls}}} }}\n"
+    )
+}
+
+fn calls(file: &FileDescriptorProto) -> String {
+    let has_field = |message: &str, name: &str| {
+        let found = file.message_type.iter().filter(|found| found.name() == message);
+        found.flat_map(|found| &found.field).any(|field| field.name() == name)
+    };
+    let mut lines = String::new();
+    for (service_index, service) in (0..).zip(&file.service) {
+        for (method_index, method) in (0..).zip(&service.method) {
+            let [request, response] = [method.input_type(), method.output_type()]
+                .map(|name| name.trim_start_matches(".holdfast.v1."));
+            // The numbers of the fields `service` and `method` in descriptor.proto.
+            let comment = comment(file, &[6, service_index, 2, method_index]);
+            let kind = match (method.client_streaming(), method.server_streaming()) {
+                (false, false) if comment.trim_end().ends_with("Not pipelined.") => "single",
+                (false, false) => "piped",
+                (false, true) if has_field(response, "is_last") => "parts",
+                _ => "stream",
+            };
+            let write = if has_field(request, "context") { ", context" } else { "" };
+            let (service, method) = (service.name(), method.name());
+            let (module, function) = (snake_case(service), snake_case(method));
+            lines += &format!(
+                "$each!({kind} \"/holdfast.v1.{service}/{method}\" \"{}.{function}\" \
+                 {module}_server::{service} {module}_client::{service}Client \
+                 {function}({request}) -> {response}{write});\n",
+                service.to_lowercase(),
+            );
+        }
+    }
+    lines
+}
+
+fn comment<'a>(file: &'a FileDescriptorProto, path: &[i32]) -> &'a str {
+    let mut locations = file.source_code_info.iter().flat_map(|info| &info.location);
+    locations.find(|found| found.path == path).map_or("", |found| found.leading_comments())
+}
+
+fn snake_case(name: &str) -> String {
+    let mut words = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !words.is_empty() {
+            words.push('_');
+        }
+        words.push(letter.to_ascii_lowercase());
+    }
+    words
 }

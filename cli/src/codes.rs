@@ -36,6 +36,8 @@ pub(crate) enum Exit {
     Interrupted,
     /// Ended by SIGTERM.
     Terminated,
+    /// What a command ended with that was run for the caller.
+    OfCommand(u8),
 }
 
 impl Exit {
@@ -55,6 +57,7 @@ impl Exit {
             Self::Bug => 70,
             Self::Interrupted => 130,
             Self::Terminated => 143,
+            Self::OfCommand(code) => code,
         }
     }
 }
@@ -105,6 +108,7 @@ codes! {
     LeaseHeld "lease-held" No,
     BeingCreated "being-created" No,
     CommandFailed "command-failed" No,
+    LockTaken "lock-taken" No,
     InUse "in-use" No,
     NotWaiting "not-waiting" No,
     NoLocalCluster "no-local-cluster" No,

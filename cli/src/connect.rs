@@ -130,6 +130,8 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
     let failure = match reason {
         "STALE_FENCE" => Failure::new(Code::StaleFence, message)
             .help("stop writing: somebody else owns it now. See holdfast changesource list"),
+        "LOCK_LOST" => Failure::new(Code::StaleFence, message)
+            .help("stop writing: the lock is lost. See holdfast lock list"),
         "LEASE_LOST" => lease_lost(message),
         "CHANGE_SOURCE_IN_USE" => Failure::new(Code::InUse, message)
             .help("release it first, or wait for that: holdfast changesource release NAME"),

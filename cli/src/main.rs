@@ -92,6 +92,7 @@ fn run(command: &Command, output: Output) -> Outcome<Exit> {
         Command::Completions { shell } => Ok(help::completions(*shell, output)),
         Command::Help { topic } => help::help(topic, output),
         Command::Version => Ok(help::version(output)),
+        Command::Guarded(args) => commands::lock::guard::become_command(args),
         Command::Up(_)
         | Command::Down(_)
         | Command::Ps(_)
@@ -102,6 +103,8 @@ fn run(command: &Command, output: Output) -> Outcome<Exit> {
         | Command::Members(_)
         | Command::State(_)
         | Command::Changesource(_)
+        | Command::Lock(_)
+        | Command::Guard(_)
         | Command::Master(_)
         | Command::Stm(_)
         | Command::Object(_)
@@ -143,6 +146,8 @@ async fn run_async(command: &Command, output: Output) -> Outcome<Exit> {
         Command::Members(args) => members::run(args, output).await,
         Command::State(args) => state::run(args, output).await,
         Command::Changesource(args) => changesource::run(args, output).await,
+        Command::Lock(args) => commands::lock::run(args, output).await,
+        Command::Guard(args) => commands::lock::guard::run(args).await,
         Command::Master(args) => master::run(args, output).await,
         Command::Stm(args) => stm::run(args, output).await,
         Command::Object(args) => object::run(args, output).await,
@@ -154,6 +159,7 @@ async fn run_async(command: &Command, output: Output) -> Outcome<Exit> {
         | Command::Config(_)
         | Command::Bench(_)
         | Command::Completions { .. }
+        | Command::Guarded(_)
         | Command::Help { .. }
         | Command::Version => Err(Failure::bug("this command needs no runtime")),
     }

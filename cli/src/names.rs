@@ -67,11 +67,11 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// A claim of a change source: its name and the fence that was granted with it.
+/// A claim of a change source or a lock: its name and the fence that was granted with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FenceRef {
-    /// The change source; may hold colons.
-    pub(crate) changesource: String,
+    /// May hold colons.
+    pub(crate) name: String,
     /// The fencing token.
     pub(crate) token: u64,
 }
@@ -81,9 +81,9 @@ impl FromStr for FenceRef {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let wanted = || "write a fence as git-main:12".to_owned();
-        let (changesource, token) = text.rsplit_once(':').ok_or_else(wanted)?;
+        let (name, token) = text.rsplit_once(':').ok_or_else(wanted)?;
         let token = token.parse().map_err(|_| wanted())?;
-        Ok(Self { changesource: changesource.to_owned(), token })
+        Ok(Self { name: name.to_owned(), token })
     }
 }
 
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn fences() {
         let fence = "git:main:12".parse::<FenceRef>().unwrap();
-        assert_eq!((fence.changesource.as_str(), fence.token), ("git:main", 12));
+        assert_eq!((fence.name.as_str(), fence.token), ("git:main", 12));
         assert!("git-main".parse::<FenceRef>().is_err());
         assert!("git-main:x".parse::<FenceRef>().is_err());
     }

@@ -129,7 +129,7 @@ impl Attachment {
         if !self.tell(&mut link) {
             return Ended::Broken;
         }
-        let mut masters = rpc::masters(connection.channel.clone());
+        let mut masters = rpc::client!(masters_client::MastersClient, connection.channel.clone());
         let stream = rpc::meant_for(self.held.cluster.as_ref(), ReceiverStream::new(stream));
         let opened = within(silence, masters.attach_lease(stream)).await;
         let status = match opened {

@@ -372,7 +372,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         let astray = self.pool.astray(self.cluster);
         // Nor can a copy do anything any more once the session is gone, or its whole cluster.
         let is_forgotten = astray.is_some()
-            || self.refused.as_ref().is_some_and(|(r, _)| r.reach() == Reach::Forgotten);
+            || self.refused.as_ref().is_some_and(|(r, _)| r.reach == Reach::Forgotten);
         if self.answered.is_some() && (self.is_final || self.undecided() == 1 || is_forgotten) {
             return self.answered.take().map(Ok);
         }
@@ -387,7 +387,7 @@ impl<'a, R: Headed> Progress<'a, R> {
     /// Whether the last refusal settles the call.
     fn refusal_stands(&mut self) -> Option<Error> {
         let (refusal, was_resent) = self.refused.as_ref()?;
-        let reach = refusal.reach();
+        let reach = refusal.reach;
         let holds_for_all = match (reach, self.kind) {
             (_, Kind::Read) | (Reach::Request, Kind::Write | Kind::Admin) => true,
             (Reach::Outcome, Kind::Write) => *was_resent,

@@ -10,9 +10,13 @@
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::watch_event::Event;
+use holdfast_proto::v1::watch_filter::What;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::line::Thing;
+use crate::masters::Lease;
 
 /// The change sources of one namespace. See [`Client::change_sources`](crate::Client::change_sources).
 #[derive(Debug, Clone)]
@@ -314,7 +318,40 @@ impl From<proto::Claimant> for Claimant {
 }
 
 impl From<Fence> for proto::Fence {
-    fn from(fence: Fence) -> proto::Fence {
-        proto::Fence { changesource_id: fence.change_source, token: fence.token }
+    fn from(Fence { change_source, token }: Fence) -> proto::Fence {
+        proto::Fence { changesource_id: change_source, token, lock: String::new() }
+    }
+}
+
+/// A change source to wait for.
+pub(crate) struct Source(pub(crate) i64);
+
+impl Thing for Source {
+    type Grant = u64;
+
+    fn filter(&self) -> What {
+        What::Changesources(proto::ChangeSourceFilter { changesource_id: self.0 })
+    }
+
+    fn is_grant(&self, lease: &Lease, event: &Event) -> bool {
+        matches!(event, Event::ChangesourceChanged(changed) if changed.master_id == lease.master)
+    }
+
+    async fn ask(&self, client: &Client, lease: u64) -> Result<Option<u64>, Error> {
+        match client.change_sources().await_claim(lease, self.0).await? {
+            Awaited::Granted { token } => Ok(Some(token)),
+            Awaited::Waiting { .. } => Ok(None),
+        }
+    }
+
+    async fn leave(&self, client: &Client, lease: u64) -> Result<(), Error> {
+        let sources = client.change_sources();
+        if !sources.stop_awaiting(lease, self.0).await?
+            && let Some(found) = sources.get(self.0).await?
+            && let Some(claimant) = found.claimant.filter(|claimant| claimant.lease == Some(lease))
+        {
+            sources.release(self.0, claimant.token).await?;
+        }
+        Ok(())
     }
 }

@@ -12,6 +12,7 @@ use crate::config::ClientConfig;
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::home::ClusterId;
+use crate::locks::Locks;
 use crate::masters::Masters;
 use crate::pending::{Pending, Sent};
 use crate::pool::Pool;
@@ -131,6 +132,12 @@ impl Client {
     #[must_use]
     pub fn change_sources(&self) -> ChangeSources {
         ChangeSources::new(self.clone())
+    }
+
+    /// Locks and their holders.
+    #[must_use]
+    pub fn locks(&self) -> Locks {
+        Locks::new(self.clone())
     }
 
     /// Watches the changes in this client's namespace.

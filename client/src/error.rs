@@ -177,10 +177,8 @@ impl Error {
     /// Whether a node said that it does not know the session any more, of a write that may have been applied
     /// before.
     pub(crate) fn tells_of_lost_session(&self) -> bool {
-        let tells =
-            |reason: &str| matches!(reason, "SESSION_EXPIRED" | "UNKNOWN_SESSION" | "STALE_SEQ");
         let attempts = self.cause().map_or(&[][..], |cause| &cause.attempts);
-        attempts.iter().any(|attempt| attempt.reason.as_deref().is_some_and(tells))
+        attempts.iter().any(|attempt| attempt.reason.as_deref().is_some_and(is_lost_session))
     }
 
     /// A node answered a write without saying what came of it: a fault of the node.
@@ -282,6 +280,7 @@ pub(crate) enum Answer {
 /// A refusal as it came, and what it says about other copies of the same write.
 #[derive(Debug)]
 pub(crate) struct Refusal {
+    pub(crate) reach: Reach,
     pub(crate) reason: String,
     pub(crate) code: Code,
     pub(crate) message: String,
@@ -289,7 +288,7 @@ pub(crate) struct Refusal {
     pub(crate) header: Option<Box<Header>>,
 }
 
-/// How far a refusal reaches.
+/// How far a refusal reaches, as the node says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
     /// Follows from the request alone: every copy of it is refused.
@@ -304,22 +303,8 @@ pub(crate) enum Reach {
 }
 
 impl Refusal {
-    pub(crate) fn reach(&self) -> Reach {
-        match (self.reason.as_str(), self.code) {
-            ("SESSION_EXPIRED" | "UNKNOWN_SESSION" | "STALE_SEQ", _) => Reach::Forgotten,
-            (
-                "TOO_MANY_CLAIMS" | "TOO_MANY_WAITERS" | "TOO_MANY_PLACES" | "TOO_MANY_MEMBERS"
-                | "TOO_MANY_CREATORS" | "TOO_MANY_UPLOADS" | "UNISSUED_ID",
-                _,
-            ) => Reach::Outcome,
-            ("TRANSACTION_TOO_LARGE", _) | (_, Code::InvalidArgument) => Reach::Request,
-            (_, Code::NotFound | Code::FailedPrecondition) => Reach::Outcome,
-            _ => Reach::Copy,
-        }
-    }
-
     pub(crate) fn into_error(self) -> Error {
-        let Refusal { reason, code, message, fields, header } = self;
+        let Refusal { reason, code, message, fields, header, .. } = self;
         Error::Refused { reason, code, message, fields, header }
     }
 }
@@ -338,19 +323,17 @@ impl Answer {
         if !is_definite {
             return Answer::Unknown { reason: Some(info.reason), message, header };
         }
-        let is_temporary = status.code() == Code::Unavailable
-            || matches!(info.reason.as_str(), "OVERLOADED" | "OTHER_CLUSTER");
-        if is_temporary {
-            return Answer::Elsewhere { reason: info.reason, message, header };
-        }
+        let said = info.metadata.get("reach").map(String::as_str);
+        let reach = match said.unwrap_or_else(|| unsaid_reach(&info.reason, status.code())) {
+            "node" => return Answer::Elsewhere { reason: info.reason, message, header },
+            "request" => Reach::Request,
+            "outcome" => Reach::Outcome,
+            "forgotten" => Reach::Forgotten,
+            _ => Reach::Copy,
+        };
         let fields = info.metadata.into_iter().filter(|(name, _)| !is_header_field(name)).collect();
-        Answer::Refused(Refusal {
-            reason: info.reason,
-            code: status.code(),
-            message,
-            fields,
-            header,
-        })
+        let (reason, code) = (info.reason, status.code());
+        Answer::Refused(Refusal { reach, reason, code, message, fields, header })
     }
 
     /// What the answer is worth if it came from a node of another cluster: nothing was done in ours
@@ -382,6 +365,7 @@ impl Answer {
     fn from_bare_status(status: &Status) -> Answer {
         if status.code() == Code::Unimplemented && std::error::Error::source(status).is_none() {
             return Answer::Refused(Refusal {
+                reach: Reach::Copy,
                 reason: "UNIMPLEMENTED".to_owned(),
                 code: status.code(),
                 message: "the server does not support this call; is it a Holdfast node of this \
@@ -395,6 +379,20 @@ impl Answer {
         let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
         let message = if is_late { SILENCE.to_owned() } else { deepest_cause(status) };
         Answer::Unknown { reason: None, message, header: None }
+    }
+}
+
+fn is_lost_session(reason: &str) -> bool {
+    matches!(reason, "SESSION_EXPIRED" | "UNKNOWN_SESSION" | "STALE_SEQ")
+}
+
+/// The reach that is safe to assume for a node of an older release, which names none.
+fn unsaid_reach(reason: &str, code: Code) -> &'static str {
+    match (reason, code) {
+        ("OVERLOADED" | "OTHER_CLUSTER", _) | (_, Code::Unavailable) => "node",
+        _ if is_lost_session(reason) => "forgotten",
+        (_, Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition) => "outcome",
+        _ => "copy",
     }
 }
 
@@ -434,16 +432,8 @@ pub(crate) fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String
 }
 
 fn is_header_field(name: &str) -> bool {
-    matches!(
-        name,
-        "applied"
-            | "cluster_id"
-            | "node_id"
-            | "leader_id"
-            | "leader_endpoint"
-            | "revision"
-            | "term"
-    )
+    let header = ["cluster_id", "node_id", "leader_id", "leader_endpoint", "revision", "term"];
+    header.contains(&name) || matches!(name, "applied" | "reach")
 }
 
 fn header_from(info: &ErrorInfo) -> Header {
@@ -486,56 +476,6 @@ mod tests {
 
     fn read(code: Code, reason: &str) -> Answer {
         Answer::from_status(&status(code, reason, DOMAIN, Some("no")))
-    }
-
-    fn reach(code: Code, reason: &str) -> Reach {
-        let Answer::Refused(refusal) = read(code, reason) else {
-            panic!("{reason} is a refusal");
-        };
-        refusal.reach()
-    }
-
-    // G5: the inverse of the node's map, reason by reason.
-    #[test]
-    fn every_reason_of_a_node_has_its_reach() {
-        for reason in ["NO_LEADER", "STOPPING", "READ_FAILED", "CHANGE_IN_PROGRESS"] {
-            assert!(matches!(read(Code::Unavailable, reason), Answer::Elsewhere { .. }));
-        }
-        assert!(matches!(read(Code::ResourceExhausted, "OVERLOADED"), Answer::Elsewhere { .. }));
-        let expected = [
-            (Code::InvalidArgument, "BAD_REQUEST", Reach::Request),
-            (Code::InvalidArgument, "NAME_TOO_LONG", Reach::Request),
-            (Code::NotFound, "UNKNOWN_OBJECT", Reach::Outcome),
-            (Code::FailedPrecondition, "LEASE_LOST", Reach::Outcome),
-            (Code::FailedPrecondition, "STALE_FENCE", Reach::Outcome),
-            (Code::ResourceExhausted, "TOO_MANY_CLAIMS", Reach::Outcome),
-            (Code::ResourceExhausted, "TOO_MANY_WAITERS", Reach::Outcome),
-            (Code::ResourceExhausted, "TOO_MANY_PLACES", Reach::Outcome),
-            (Code::ResourceExhausted, "TOO_MANY_MEMBERS", Reach::Outcome),
-            (Code::FailedPrecondition, "CHANGE_SOURCE_IN_USE", Reach::Outcome),
-            (Code::ResourceExhausted, "TOO_MANY_CREATORS", Reach::Outcome),
-            (Code::FailedPrecondition, "CREATION_LOST", Reach::Outcome),
-            (Code::FailedPrecondition, "IMPORT_CONFLICT", Reach::Outcome),
-            (Code::FailedPrecondition, "VERSION_FROM_FUTURE", Reach::Outcome),
-            (Code::InvalidArgument, "UNISSUED_ID", Reach::Outcome),
-            (Code::InvalidArgument, "REPEATED_ID", Reach::Request),
-            (Code::InvalidArgument, "OBJECT_TOO_LARGE", Reach::Request),
-            (Code::NotFound, "UNKNOWN_UPLOAD", Reach::Outcome),
-            (Code::FailedPrecondition, "MISSING_CHUNK", Reach::Outcome),
-            (Code::FailedPrecondition, "INCOMPLETE_UPLOAD", Reach::Outcome),
-            (Code::ResourceExhausted, "TOO_MANY_UPLOADS", Reach::Outcome),
-            (Code::ResourceExhausted, "TRANSACTION_TOO_LARGE", Reach::Request),
-            (Code::InvalidArgument, "DUPLICATE_KEY", Reach::Request),
-            (Code::FailedPrecondition, "SESSION_EXPIRED", Reach::Forgotten),
-            (Code::FailedPrecondition, "STALE_SEQ", Reach::Forgotten),
-            (Code::ResourceExhausted, "TOO_MANY_UNDECIDED", Reach::Copy),
-            (Code::ResourceExhausted, "TOO_MANY_SESSIONS", Reach::Copy),
-            (Code::ResourceExhausted, "QUOTA_FULL", Reach::Copy),
-            (Code::ResourceExhausted, "DISK_FULL", Reach::Copy),
-        ];
-        for (code, reason, expected) in expected {
-            assert_eq!(reach(code, reason), expected, "{reason}");
-        }
     }
 
     // G5

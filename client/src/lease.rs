@@ -27,16 +27,17 @@ use tokio::task::JoinHandle;
 
 use crate::attach;
 use crate::boottime::BootTime;
-use crate::change_sources::{Awaited, Claimed, Fence};
+use crate::change_sources::{Claimed, Source};
 use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::error::{Applied, Error};
 use crate::home::ClusterId;
 use crate::instance::Instance;
 use crate::life::{Life, Loss, counted};
+use crate::line;
+use crate::locks::{AnyFence, Grant, Slots, Wanted};
 use crate::masters::{HeldBy, Lease, OpenedLease, Renewal};
 use crate::state::Written;
-use crate::watch::{Change, Event, Watch, WatchFilter, WatchOptions};
 
 /// Shortest ttl that the cluster grants; it refuses shorter ones, and must get to see them.
 const TTL_MIN: Duration = Duration::from_millis(500);
@@ -96,6 +97,27 @@ impl LeaseHolder {
         ttl: Duration,
         grace: Duration,
     ) -> Result<Opened, Error> {
+        LeaseHolder::open_as(client, Some((name, instance)), ttl, grace).await
+    }
+
+    /// Opens a lease for locks alone, and keeps it alive.
+    ///
+    /// # Errors
+    /// As [`LeaseHolder::open`].
+    pub async fn open_for_locks(client: &Client, ttl: Duration) -> Result<LeaseHolder, Error> {
+        match LeaseHolder::open_as(client, None, ttl, Duration::ZERO).await? {
+            Opened::Granted(holder) => Ok(holder),
+            Opened::HeldBy(_) => Err(Error::malformed("OpenLockLease", None)),
+        }
+    }
+
+    /// Opens the lease of a master, or one for locks.
+    async fn open_as(
+        client: &Client,
+        master: Option<(&str, &Instance)>,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<Opened, Error> {
         // A session of its own, so that renewals never queue behind the program's writes.
         let own = client.with_own_session();
         let deadline = Deadline::after(client.call_timeout());
@@ -108,8 +130,13 @@ impl LeaseHolder {
             let began = BootTime::now();
             // An answer that takes longer is of no use.
             let timeout = deadline.remaining().min(ttl.max(TTL_MIN));
-            let masters = own.with_timeout(timeout).masters();
-            let opened = masters.open_lease_with_grace(name, instance, ttl, grace).await;
+            let caller = own.with_timeout(timeout);
+            let opened = match master {
+                Some((name, instance)) => {
+                    caller.masters().open_lease_with_grace(name, instance, ttl, grace).await
+                }
+                None => caller.locks().open_lease(ttl).await.map(OpenedLease::Granted),
+            };
             let error = match opened {
                 Ok(OpenedLease::HeldBy(holder)) => return Ok(Opened::HeldBy(holder)),
                 Ok(OpenedLease::Granted(lease)) => {
@@ -126,7 +153,7 @@ impl LeaseHolder {
                                 life: Life::new(until),
                                 renewed: watch::Sender::new(0),
                                 span: watch::Sender::new(Span::Full),
-                                _instance: instance.clone(),
+                                _instance: master.map(|(_, instance)| instance.clone()),
                             };
                             return Ok(Opened::Granted(LeaseHolder::start(held, began)));
                         }
@@ -210,12 +237,26 @@ impl LeaseHolder {
     /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as
     /// `UNKNOWN_CHANGE_SOURCE`, `TOO_MANY_CLAIMS`, `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
     pub async fn await_claim(&self, change_source: i64) -> Result<u64, Error> {
-        let place = Place { held: self.held.clone(), change_source, is_left: true };
-        let result = self.held.guard(self.held.stand_in_line(change_source)).await;
-        if result.is_ok() {
-            place.keep();
-        }
-        result
+        line::wait(&self.held, Source(change_source)).await
+    }
+
+    /// Waits until a lock is free, first come, first served, and holds it under this lease. Dropping the
+    /// future leaves the line. [`Locks::hold`](crate::Locks::hold) opens a lease for one lock.
+    ///
+    /// # Errors
+    /// As [`Locks::hold`](crate::Locks::hold).
+    pub async fn acquire(&self, name: &str, slots: &Slots) -> Result<Grant, Error> {
+        let wanted = Wanted { name: name.to_owned(), slots: slots.clone() };
+        line::wait(&self.held, wanted).await
+    }
+
+    /// Holds a lock under this lease if it is free; returns `None` if it is not.
+    ///
+    /// # Errors
+    /// As [`LeaseHolder::acquire`].
+    pub async fn try_acquire(&self, name: &str, slots: &Slots) -> Result<Option<Grant>, Error> {
+        let locks = self.held.client().locks();
+        self.held.guard(locks.acquire(self.held.lease.id, name, slots, false)).await
     }
 
     /// Releases a claim if it is still held under this token; returns whether it was.
@@ -236,7 +277,7 @@ impl LeaseHolder {
         object: i64,
         name: &str,
         bytes: impl Into<Vec<u8>>,
-        fence: Fence,
+        fence: impl Into<AnyFence>,
     ) -> Result<Written, Error> {
         let client = self.held.client();
         self.held.guard(client.state().set_fenced(object, name, bytes, fence)).await
@@ -305,12 +346,12 @@ pub(crate) struct Held {
     pub(crate) span: watch::Sender<Span>,
     /// Keeps the secret from others for as long as the lease is held: whoever shows it ends this
     /// lease at once, without our noticing before the next renewal.
-    _instance: Instance,
+    _instance: Option<Instance>,
 }
 
 impl Held {
     /// The client, with no more time for a call than the lease has left.
-    fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         let left = self.life.until().since(BootTime::now());
         self.client.with_timeout(self.client.call_timeout().min(left))
     }
@@ -327,65 +368,6 @@ impl Held {
         match self.life.loss() {
             None => Ok(()),
             Some(_) => Err(Error::LeaseLost { lease: self.lease.id, applied }),
-        }
-    }
-
-    /// Waits for the grant of a change source, whatever the cluster is short of meanwhile: asking
-    /// again keeps the place.
-    async fn stand_in_line(&self, change_source: i64) -> Result<u64, Error> {
-        loop {
-            let error = match self.await_grant(change_source).await {
-                Err(
-                    error @ (Error::Unavailable { .. }
-                    | Error::NotApplied { .. }
-                    | Error::OutcomeUnknown { .. }
-                    | Error::SessionExpired { .. }),
-                ) => error,
-                result => return result,
-            };
-            tracing::debug!(lease = self.lease.id, change_source, %error, "waiting in line again");
-            tokio::time::sleep(pause(self.lease.ttl)).await;
-        }
-    }
-
-    /// Waits for the grant of a change source while the cluster answers. It is seen as a change,
-    /// which is pushed; the claim itself then gives the token.
-    async fn await_grant(&self, change_source: i64) -> Result<u64, Error> {
-        let filters = vec![WatchFilter::ChangeSource(Some(change_source))];
-        let options = WatchOptions { filters, ..WatchOptions::default() };
-        loop {
-            // Before asking, so that no grant is missed; and anew if too much was missed.
-            let mut watch = self.client().watch(options.clone()).await?;
-            loop {
-                let asked = self
-                    .client()
-                    .change_sources()
-                    .await_claim(self.lease.id, change_source)
-                    .await?;
-                if let Awaited::Granted { token } = asked {
-                    return Ok(token);
-                }
-                if !self.is_granted(&mut watch).await? {
-                    break;
-                }
-            }
-        }
-    }
-
-    /// Whether the watch shows a grant to this master; false if it can show nothing any more.
-    async fn is_granted(&self, watch: &mut Watch) -> Result<bool, Error> {
-        loop {
-            match watch.next().await {
-                Ok(Change {
-                    event: Event::ChangeSource { owner: Some((master, _)), .. }, ..
-                }) if master == self.lease.master => {
-                    return Ok(true);
-                }
-                // The watch goes on as soon as there is a node; the lease says for how long.
-                Ok(_) | Err(Error::Unavailable { .. }) => {}
-                Err(error) if error.reason() == Some("COMPACTED") => return Ok(false),
-                Err(error) => return Err(error),
-            }
         }
     }
 
@@ -444,7 +426,10 @@ impl Held {
     }
 
     /// Makes a call that is of use only while the lease lives.
-    async fn guard<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub(crate) async fn guard<T>(
+        &self,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         self.check(Applied::No)?;
         let result = tokio::select! {
             result = call => result,
@@ -464,50 +449,6 @@ impl Held {
             return Err(Error::LeaseLost { lease: self.lease.id, applied: Applied::No });
         }
         result
-    }
-}
-
-/// A place in a line, left when it is dropped.
-struct Place {
-    held: Arc<Held>,
-    change_source: i64,
-    is_left: bool,
-}
-
-impl Place {
-    /// It has led to a claim.
-    fn keep(mut self) {
-        self.is_left = false;
-    }
-
-    async fn leave(held: Arc<Held>, change_source: i64) -> Result<(), Error> {
-        let client = held.client();
-        let sources = client.change_sources();
-        if !sources.stop_awaiting(held.lease.id, change_source).await?
-            && let Some(found) = sources.get(change_source).await?
-            && let Some(claimant) = found.claimant.filter(|c| c.lease == Some(held.lease.id))
-        {
-            sources.release(change_source, claimant.token).await?;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let (held, change_source) = (self.held.clone(), self.change_source);
-        if !self.is_left || held.life.loss().is_some() {
-            // A lost lease's place has gone with it.
-            return;
-        }
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move {
-                let lease = held.lease.id;
-                if let Err(error) = Place::leave(held, change_source).await {
-                    tracing::debug!(lease, change_source, %error, "still waiting in line");
-                }
-            });
-        }
     }
 }
 

@@ -35,9 +35,10 @@
 //! choose a node · `home`, `numbers` and `unity` know which cluster it belongs to · `pipeline` many calls
 //! on one stream · `session` numbering of writes · `pending` writes that are sent again · `error` the
 //! outcomes, and the inverse of the node's map to gRPC statuses · `lease`, `life`, `attach` and `instance`
-//! keep a lease · `watch` streams of changes that continue on another node · `stream` answers in parts ·
+//! keep a lease · `line` waits in line under one · `watch` streams of changes that continue on another node ·
+//! `stream` answers in parts ·
 //! `transfer` export and import of rows · `exclusive` creates a value with a callback that runs in one
-//! place at a time · `state`, `masters`, `change_sources`, `cluster` one facade for each service · [`stm`]
+//! place at a time · `state`, `masters`, `change_sources`, `locks`, `cluster` one facade for each service · [`stm`]
 //! variables · [`persistence`] stores of objects · `rpc` the wire calls as types · `grouped` numbers in
 //! messages.
 //!
@@ -59,6 +60,8 @@ mod home;
 mod instance;
 mod lease;
 mod life;
+mod line;
+mod locks;
 mod masters;
 mod numbers;
 mod pending;
@@ -84,6 +87,9 @@ pub use exclusive::{Creator, ExclusiveError, ExclusiveOptions};
 pub use instance::{Instance, InstanceError, Origin};
 pub use lease::{LeaseHolder, Opened};
 pub use life::Loss;
+pub use locks::{
+    AnyFence, Grant, HeldLock, Lock, LockFence, LockHolder, LockOptions, Locks, Slots,
+};
 pub use masters::{HeldBy, Lease, Master, Masters, OpenedLease, Renewal};
 pub use state::{Created, Object, Page, State, StateItem, Value, Written};
 pub use tonic::Code;

@@ -188,6 +188,13 @@ numbered! {
     AwaitClaimRequest { changesource_id: ChangeSource, lease_id: Lease }
     StopAwaitingRequest { changesource_id: ChangeSource, lease_id: Lease }
     SetGroupRequest { changesource_id: ChangeSource }
+    OpenLockLeaseRequest {}
+    AcquireRequest { lease_id: Lease }
+    // A token names a grant of its lock, and no other cluster has the same.
+    ReleaseLockRequest { token: Revision }
+    StopWaitingRequest { lease_id: Lease }
+    GetLockRequest {}
+    ListLocksRequest {}
     LeaseIdsRequest {}
     SaveObjectsRequest { ; objects }
     OpenUploadRequest {}
@@ -197,7 +204,7 @@ numbered! {
     LoadObjectsRequest { ids: StoredObject }
     ListStoredObjectsRequest { after_id: StoredObject }
     GetVariablesRequest {}
-    CommitRequest { ; comparisons }
+    CommitRequest { ; comparisons, fence }
     ListVariablesRequest {}
     WatchRequest { ; filters }
     // Whoever sends these two knows the session's cluster.
@@ -243,6 +250,12 @@ numbered! {
     AwaitClaimResponse {}
     StopAwaitingResponse {}
     SetGroupResponse {}
+    OpenLockLeaseResponse { lease_id: Lease }
+    AcquireResponse { ; outcome }
+    ReleaseLockResponse {}
+    StopWaitingResponse {}
+    GetLockResponse { ; lock }
+    ListLocksResponse { ; locks }
     SaveObjectsResponse {}
     OpenUploadResponse { upload_id: Upload }
     CommitUploadResponse {}
@@ -267,13 +280,15 @@ numbered! {
 
 // Parts of these.
 numbered! {
-    Fence { changesource_id: ChangeSource }
     ObjectItem { object_id: Object }
     Master { master_id: Master, lease_id: Lease }
     Lease { master_id: Master, lease_id: Lease }
     LeaseHolder { master_id: Master, lease_id: Lease }
     ChangeSource { changesource_id: ChangeSource; claimant }
     Claimant { master_id: Master, lease_id: Lease }
+    Lock { waiting_lease_ids: Lease; holders }
+    LockHolder { lease_id: Lease, token: Revision }
+    LockGranted { token: Revision }
     SmallObject { ; record }
     ObjectRecord { id: StoredObject }
     StateItem { mod_revision: Revision }
@@ -283,6 +298,16 @@ numbered! {
     Member { node_id: Node }
     WatchFilter { ; what }
     WatchEvent { revision: Revision; event }
+}
+
+impl Numbered for proto::Fence {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self.lock.is_empty() {
+            true => self.changesource_id.each(Sort::ChangeSource, each),
+            // A lock has no id that another cluster could not have.
+            false => self.token.each(Sort::Revision, each),
+        }
+    }
 }
 
 impl Numbered for proto::LeaseIdsResponse {
@@ -312,6 +337,15 @@ impl Numbered for proto::set_change_source_master_response::Outcome {
     }
 }
 
+impl Numbered for proto::acquire_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Granted(granted) => granted.numbers(each),
+            Self::Waiting(_) | Self::Taken(_) => {}
+        }
+    }
+}
+
 impl Numbered for proto::claim_response::Outcome {
     fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
         match self {
@@ -328,7 +362,7 @@ impl Numbered for proto::watch_filter::What {
             Self::Masters(master) => master.master_id.each(Sort::Master, each),
             Self::Changesources(source) => source.changesource_id.each(Sort::ChangeSource, each),
             Self::StoredObjects(object) => object.object_id.each(Sort::StoredObject, each),
-            Self::Variables(_) => {}
+            Self::Variables(_) | Self::Locks(_) => {}
         }
     }
 }
@@ -350,6 +384,7 @@ impl Numbered for proto::watch_event::Event {
             }
             Self::StoredObjectChanged(object) => object.object_id.each(Sort::StoredObject, each),
             Self::VariableChanged(_) => {}
+            Self::LockChanged(lock) => lock.lease_id.each(Sort::Lease, each),
         }
     }
 }
@@ -398,7 +433,7 @@ mod tests {
     #[test]
     fn message_is_covered_once_all_its_numbers_were_told() {
         let mut told = Told::default();
-        let fence = proto::Fence { changesource_id: 3, token: 9 };
+        let fence = proto::Fence { changesource_id: 3, token: 9, ..Default::default() };
         let request =
             proto::SetStateRequest { object_id: 4, fence: Some(fence), ..Default::default() };
         assert!(!told.covers(&request));

@@ -165,7 +165,7 @@ async fn run(
     calls: tonic::Request<Messages>,
     owed: Arc<Mutex<Owed>>,
 ) {
-    let end = match rpc::pipeline(channel).exchange(calls).await {
+    let end = match rpc::client!(pipeline_client::PipelineClient, channel).exchange(calls).await {
         Ok(answers) => take_in(answers.into_inner(), &owed).await,
         Err(status) => status,
     };

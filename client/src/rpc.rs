@@ -16,20 +16,20 @@ use crate::stream::{Opened, Part};
 
 /// Largest response that is taken in, in bytes: 256 values of 1 MiB, the most that one read can
 /// return, with room for their names.
-const RESPONSE_BYTES_MAX: usize = 260 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 260 << 20;
 
 /// Names the cluster that a call is meant for; any other one refuses it.
 const CLUSTER: &str = "holdfast-cluster";
+
+/// The result of sending one copy of a call.
+type Sent<C> = Result<Response<<C as Call>::Response>, Status>;
 
 /// A request that is sent as it is.
 pub(crate) trait Call: Numbered + Clone + Send + Sync + 'static {
     type Response: Headed;
     /// Name for messages, as `service.call`.
     const NAME: &'static str;
-    fn send(
-        channel: Channel,
-        request: Request<Self>,
-    ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send;
+    fn send(channel: Channel, request: Request<Self>) -> impl Future<Output = Sent<Self>> + Send;
 
     /// Sends it on the stream that many calls share; None if it goes by itself.
     fn send_piped(
@@ -78,205 +78,72 @@ pub(crate) trait Headed: Numbered + Send + 'static {
     fn header(&self) -> Option<&proto::ResponseHeader>;
 }
 
-// A macro, because Rust has no other way to be generic over the generated clients' methods.
-macro_rules! calls {
-    ($(
-        $client:ident . $method:ident ( $request:ident ) -> $response:ident
-        $(, piped in $service:ident)?;
-    )*) => {$(
-        impl Call for proto::$request {
-            type Response = proto::$response;
-            const NAME: &'static str = concat!(stringify!($client), ".", stringify!($method));
-            async fn send(
-                channel: Channel,
-                request: Request<Self>,
-            ) -> Result<Response<Self::Response>, Status> {
-                clients::$client(channel).$method(request).await
-            }
-            $(
-                async fn send_piped(
-                    &self,
-                    pipeline: &Pipeline,
-                    timeout: Duration,
-                    cluster: Option<&ClusterId>,
-                ) -> Option<Result<Self::Response, Status>> {
-                    let method = method(stringify!($service), stringify!($request));
-                    Some(match pipeline.call(method, timeout, self, cluster).await? {
-                        Ok(message) => decode(&message),
-                        Err(status) => Err(status),
-                    })
-                }
-            )?
-        }
-        impl Headed for proto::$response {
-            fn header(&self) -> Option<&proto::ResponseHeader> {
-                self.header.as_ref()
-            }
-        }
-    )*};
+/// A generated client, with the response limit raised.
+macro_rules! client {
+    ($module:ident::$client:ident, $channel:expr) => {
+        holdfast_proto::v1::$module::$client::new($channel)
+            .max_decoding_message_size($crate::rpc::RESPONSE_BYTES_MAX)
+    };
 }
+pub(crate) use client;
 
-macro_rules! streams {
-    ($($client:ident . $method:ident ( $request:ident ) -> $response:ident;)*) => {$(
+// Implements the traits above for one call of the definitions. Other streams have code of their own.
+macro_rules! call {
+    (stream $($rest:tt)*) => {};
+    ($kind:ident $path:literal $name:literal $server:ident::$service:ident $module:ident::$client:ident
+        $method:ident($request:ident) -> $response:ident $(, $context:ident)?) => {
         impl Call for proto::$request {
-            type Response = Opened<proto::$response>;
-            const NAME: &'static str = concat!(stringify!($client), ".", stringify!($method));
-            async fn send(
-                channel: Channel,
-                request: Request<Self>,
-            ) -> Result<Response<Self::Response>, Status> {
-                Opened::of(clients::$client(channel).$method(request).await?).await
-            }
+            const NAME: &'static str = $name;
+            call!(@$kind $path $response, |channel, request| {
+                client!($module::$client, channel).$method(request).await
+            });
         }
         impl Headed for proto::$response {
             fn header(&self) -> Option<&proto::ResponseHeader> {
                 self.header.as_ref()
             }
         }
+        call!(@last $kind $response);
+        $(impl Write for proto::$request {
+            fn set_context(&mut self, context: proto::WriteContext) {
+                self.$context = Some(context);
+            }
+        })?
+    };
+    (@single $path:literal $response:ident, |$channel:ident, $request:ident| $send:block) => {
+        type Response = proto::$response;
+        async fn send($channel: Channel, $request: Request<Self>) -> Sent<Self> $send
+    };
+    (@piped $path:literal $($rest:tt)*) => {
+        call!(@single $path $($rest)*);
+        async fn send_piped(
+            &self,
+            pipeline: &Pipeline,
+            timeout: Duration,
+            cluster: Option<&ClusterId>,
+        ) -> Option<Result<Self::Response, Status>> {
+            let answer = pipeline.call($path.to_owned(), timeout, self, cluster).await?;
+            Some(answer.and_then(|message| decode(&message)))
+        }
+    };
+    (@parts $path:literal $response:ident, |$channel:ident, $request:ident| $send:block) => {
+        type Response = Opened<proto::$response>;
+        async fn send($channel: Channel, $request: Request<Self>) -> Sent<Self> {
+            Opened::of($send?).await
+        }
+    };
+    (@last parts $response:ident) => {
         impl Part for proto::$response {
             fn is_last(&self) -> bool {
                 self.is_last
             }
         }
-    )*};
+    };
+    (@last $kind:ident $response:ident) => {};
 }
 
-/// The path of a call, whose request is named after it.
-fn method(service: &str, request: &str) -> String {
-    let name = request.strip_suffix("Request").unwrap_or(request);
-    format!("/holdfast.v1.{service}/{name}")
-}
+holdfast_proto::for_each_call!(call);
 
 fn decode<M: prost::Message + Default>(message: &[u8]) -> Result<M, Status> {
     M::decode(message).map_err(|error| Status::internal(format!("a malformed response: {error}")))
-}
-
-macro_rules! writes {
-    ($($request:ident)*) => {$(
-        impl Write for proto::$request {
-            fn set_context(&mut self, context: proto::WriteContext) {
-                self.context = Some(context);
-            }
-        }
-    )*};
-}
-
-calls! {
-    state.get_object_id(GetObjectIdRequest) -> GetObjectIdResponse, piped in State;
-    state.get_state(GetStateRequest) -> GetStateResponse, piped in State;
-    state.get_state_many(GetStateManyRequest) -> GetStateManyResponse;
-    state.set_state(SetStateRequest) -> SetStateResponse, piped in State;
-    state.create_state(CreateStateRequest) -> CreateStateResponse, piped in State;
-    state.ask_to_create(AskToCreateRequest) -> AskToCreateResponse, piped in State;
-    state.keep_creating(KeepCreatingRequest) -> KeepCreatingResponse, piped in State;
-    state.abandon_creating(AbandonCreatingRequest) -> AbandonCreatingResponse, piped in State;
-    state.import(ImportRequest) -> ImportResponse;
-    state.delete_state(DeleteStateRequest) -> DeleteStateResponse, piped in State;
-    state.edit_state(EditStateRequest) -> EditStateResponse, piped in State;
-    state.list_objects(ListObjectsRequest) -> ListObjectsResponse;
-    state.list_state(ListStateRequest) -> ListStateResponse;
-    masters.find_master_id(FindMasterIdRequest) -> FindMasterIdResponse, piped in Masters;
-    masters.set_master_state(SetMasterStateRequest) -> SetMasterStateResponse, piped in Masters;
-    masters.get_master(GetMasterRequest) -> GetMasterResponse, piped in Masters;
-    masters.list_masters(ListMastersRequest) -> ListMastersResponse;
-    masters.open_lease(OpenLeaseRequest) -> OpenLeaseResponse, piped in Masters;
-    masters.keep_alive(KeepAliveRequest) -> KeepAliveResponse, piped in Masters;
-    masters.close_lease(CloseLeaseRequest) -> CloseLeaseResponse, piped in Masters;
-    changesources.find_change_source_id(FindChangeSourceIdRequest)
-        -> FindChangeSourceIdResponse, piped in ChangeSources;
-    changesources.set_change_source_master(SetChangeSourceMasterRequest)
-        -> SetChangeSourceMasterResponse, piped in ChangeSources;
-    changesources.get_change_source(GetChangeSourceRequest)
-        -> GetChangeSourceResponse, piped in ChangeSources;
-    changesources.list_change_sources(ListChangeSourcesRequest) -> ListChangeSourcesResponse;
-    changesources.claim(ClaimRequest) -> ClaimResponse, piped in ChangeSources;
-    changesources.release(ReleaseRequest) -> ReleaseResponse, piped in ChangeSources;
-    changesources.await_claim(AwaitClaimRequest) -> AwaitClaimResponse, piped in ChangeSources;
-    changesources.stop_awaiting(StopAwaitingRequest)
-        -> StopAwaitingResponse, piped in ChangeSources;
-    changesources.set_group(SetGroupRequest) -> SetGroupResponse, piped in ChangeSources;
-    objects.lease_ids(LeaseIdsRequest) -> LeaseIdsResponse, piped in Objects;
-    objects.save_objects(SaveObjectsRequest) -> SaveObjectsResponse, piped in Objects;
-    objects.open_upload(OpenUploadRequest) -> OpenUploadResponse, piped in Objects;
-    objects.commit_upload(CommitUploadRequest) -> CommitUploadResponse, piped in Objects;
-    objects.abandon_upload(AbandonUploadRequest) -> AbandonUploadResponse, piped in Objects;
-    objects.remove_objects(RemoveObjectsRequest) -> RemoveObjectsResponse, piped in Objects;
-    stm.get_variables(GetVariablesRequest) -> GetVariablesResponse;
-    stm.commit(CommitRequest) -> CommitResponse, piped in Stm;
-    cluster.open_session(OpenSessionRequest) -> OpenSessionResponse, piped in Cluster;
-    cluster.keep_session(KeepSessionRequest) -> KeepSessionResponse, piped in Cluster;
-    cluster.close_session(CloseSessionRequest) -> CloseSessionResponse;
-    cluster.status(StatusRequest) -> StatusResponse;
-    cluster.list_members(ListMembersRequest) -> ListMembersResponse;
-    cluster.join(JoinRequest) -> JoinResponse;
-    cluster.remove_member(RemoveMemberRequest) -> RemoveMemberResponse;
-    cluster.move_lead(MoveLeadRequest) -> MoveLeadResponse;
-}
-
-streams! {
-    state.export(ExportRequest) -> ExportResponse;
-    objects.load_objects(LoadObjectsRequest) -> LoadObjectsResponse;
-    objects.list_stored_objects(ListStoredObjectsRequest) -> ListStoredObjectsResponse;
-    stm.list_variables(ListVariablesRequest) -> ListVariablesResponse;
-}
-
-writes! {
-    GetObjectIdRequest SetStateRequest CreateStateRequest DeleteStateRequest EditStateRequest
-    AskToCreateRequest KeepCreatingRequest AbandonCreatingRequest
-    FindMasterIdRequest SetMasterStateRequest OpenLeaseRequest KeepAliveRequest CloseLeaseRequest
-    FindChangeSourceIdRequest SetChangeSourceMasterRequest ClaimRequest ReleaseRequest
-    AwaitClaimRequest StopAwaitingRequest SetGroupRequest
-    LeaseIdsRequest SaveObjectsRequest OpenUploadRequest CommitUploadRequest AbandonUploadRequest
-    RemoveObjectsRequest
-    CommitRequest
-}
-
-pub(crate) use clients::{masters, objects, pipeline, watch};
-
-mod clients {
-    //! The generated clients, with the response limit raised.
-
-    use holdfast_proto::v1 as proto;
-    use tonic::transport::Channel;
-
-    use super::RESPONSE_BYTES_MAX;
-
-    pub(super) fn state(channel: Channel) -> proto::state_client::StateClient<Channel> {
-        proto::state_client::StateClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
-    }
-
-    pub(crate) fn masters(channel: Channel) -> proto::masters_client::MastersClient<Channel> {
-        proto::masters_client::MastersClient::new(channel)
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
-    }
-
-    pub(super) fn changesources(
-        channel: Channel,
-    ) -> proto::change_sources_client::ChangeSourcesClient<Channel> {
-        proto::change_sources_client::ChangeSourcesClient::new(channel)
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
-    }
-
-    pub(crate) fn objects(channel: Channel) -> proto::objects_client::ObjectsClient<Channel> {
-        proto::objects_client::ObjectsClient::new(channel)
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
-    }
-
-    pub(super) fn stm(channel: Channel) -> proto::stm_client::StmClient<Channel> {
-        proto::stm_client::StmClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
-    }
-
-    pub(crate) fn watch(channel: Channel) -> proto::watch_client::WatchClient<Channel> {
-        proto::watch_client::WatchClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
-    }
-
-    pub(crate) fn pipeline(channel: Channel) -> proto::pipeline_client::PipelineClient<Channel> {
-        proto::pipeline_client::PipelineClient::new(channel)
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
-    }
-
-    pub(super) fn cluster(channel: Channel) -> proto::cluster_client::ClusterClient<Channel> {
-        proto::cluster_client::ClusterClient::new(channel)
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
-    }
 }

@@ -14,12 +14,12 @@ use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::edit_state_request::Edit;
 use tonic::Code;
 
-use crate::change_sources::Fence;
 use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::error::{Cause, Error};
 use crate::exclusive::{self, Creator, ExclusiveError, ExclusiveOptions};
 use crate::grouped::grouped;
+use crate::locks::AnyFence;
 use crate::transfer::{self, Export, Row};
 
 /// Longest value, in bytes (1 MiB).
@@ -195,18 +195,18 @@ impl State {
         self.set_with(object, name, bytes.into(), Some(if_revision), None).await
     }
 
-    /// As [`State::set`], but only if the caller still owns a change source.
+    /// As [`State::set`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As [`State::set`]; refused as `STALE_FENCE` once the claim has ended.
+    /// As [`State::set`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
     pub async fn set_fenced(
         &self,
         object: i64,
         name: &str,
         bytes: impl Into<Vec<u8>>,
-        fence: Fence,
+        fence: impl Into<AnyFence>,
     ) -> Result<Written, Error> {
-        self.set_with(object, name, bytes.into(), None, Some(fence)).await
+        self.set_with(object, name, bytes.into(), None, Some(fence.into())).await
     }
 
     /// Writes a value only if the key has none, and returns the current value.
@@ -222,7 +222,7 @@ impl State {
         self.create_with(object, name, bytes.into(), None, None).await
     }
 
-    /// As [`State::create`], but only if the caller still owns a change source.
+    /// As [`State::create`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
     /// As [`State::set_fenced`].
@@ -231,9 +231,9 @@ impl State {
         object: i64,
         name: &str,
         bytes: impl Into<Vec<u8>>,
-        fence: Fence,
+        fence: impl Into<AnyFence>,
     ) -> Result<Created, Error> {
-        self.create_with(object, name, bytes.into(), Some(fence), None).await
+        self.create_with(object, name, bytes.into(), Some(fence.into()), None).await
     }
 
     /// Returns the value of a key, or writes the one that `create` returns. `create` does not run if the
@@ -339,18 +339,18 @@ impl State {
         Ok(response.sum.unwrap_or_default())
     }
 
-    /// As [`State::add`], but only if the caller still owns a change source.
+    /// As [`State::add`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As [`State::add`]; refused as `STALE_FENCE` once the claim has ended.
+    /// As [`State::add`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
     pub async fn add_fenced(
         &self,
         object: i64,
         name: &str,
         number: i64,
-        fence: Fence,
+        fence: impl Into<AnyFence>,
     ) -> Result<i64, Error> {
-        let response = self.edit(object, name, Edit::Add(number), Some(fence)).await?;
+        let response = self.edit(object, name, Edit::Add(number), Some(fence.into())).await?;
         Ok(response.sum.unwrap_or_default())
     }
 
@@ -370,18 +370,18 @@ impl State {
         Ok(self.edit(object, name, Edit::Append(bytes.into()), None).await?.length)
     }
 
-    /// As [`State::append`], but only if the caller still owns a change source.
+    /// As [`State::append`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As [`State::append`]; refused as `STALE_FENCE` once the claim has ended.
+    /// As [`State::append`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
     pub async fn append_fenced(
         &self,
         object: i64,
         name: &str,
         bytes: impl Into<Vec<u8>>,
-        fence: Fence,
+        fence: impl Into<AnyFence>,
     ) -> Result<u64, Error> {
-        Ok(self.edit(object, name, Edit::Append(bytes.into()), Some(fence)).await?.length)
+        Ok(self.edit(object, name, Edit::Append(bytes.into()), Some(fence.into())).await?.length)
     }
 
     /// Deletes a value; returns whether it existed.
@@ -392,17 +392,17 @@ impl State {
         self.delete_with(object, name, None).await
     }
 
-    /// As [`State::delete`], but only if the caller still owns a change source.
+    /// As [`State::delete`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As for any write; refused as `STALE_FENCE` once the claim has ended.
+    /// As for any write; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
     pub async fn delete_fenced(
         &self,
         object: i64,
         name: &str,
-        fence: Fence,
+        fence: impl Into<AnyFence>,
     ) -> Result<bool, Error> {
-        self.delete_with(object, name, Some(fence)).await
+        self.delete_with(object, name, Some(fence.into())).await
     }
 
     /// Lists all objects of the namespace by id. Reads several pages, each of them linearizable; later
@@ -556,7 +556,7 @@ impl State {
         name: &str,
         bytes: Vec<u8>,
         if_revision: Option<u64>,
-        fence: Option<Fence>,
+        fence: Option<AnyFence>,
     ) -> Result<Written, Error> {
         check_size(&bytes)?;
         let request = proto::SetStateRequest {
@@ -566,7 +566,7 @@ impl State {
             name: name.to_owned(),
             value: bytes,
             if_revision,
-            fence: fence.map(proto::Fence::from),
+            fence: fence.map(|AnyFence(fence)| fence),
         };
         let response = self.client.write(request).await?;
         let has_other_value = !response.written && response.found;
@@ -584,7 +584,7 @@ impl State {
         object: i64,
         name: &str,
         bytes: Vec<u8>,
-        fence: Option<Fence>,
+        fence: Option<AnyFence>,
         token: Option<u64>,
     ) -> Result<Created, Error> {
         check_size(&bytes)?;
@@ -594,7 +594,7 @@ impl State {
             object_id: object,
             name: name.to_owned(),
             value: bytes.clone(),
-            fence: fence.map(proto::Fence::from),
+            fence: fence.map(|AnyFence(fence)| fence),
             token,
         };
         let response = self.client.write(request).await?;
@@ -611,7 +611,7 @@ impl State {
         object: i64,
         name: &str,
         edit: Edit,
-        fence: Option<Fence>,
+        fence: Option<AnyFence>,
     ) -> Result<proto::EditStateResponse, Error> {
         if let Edit::Append(bytes) = &edit {
             check_size(bytes)?;
@@ -622,7 +622,7 @@ impl State {
             object_id: object,
             name: name.to_owned(),
             edit: Some(edit),
-            fence: fence.map(proto::Fence::from),
+            fence: fence.map(|AnyFence(fence)| fence),
         };
         self.client.write(request).await
     }
@@ -631,14 +631,14 @@ impl State {
         &self,
         object: i64,
         name: &str,
-        fence: Option<Fence>,
+        fence: Option<AnyFence>,
     ) -> Result<bool, Error> {
         let request = proto::DeleteStateRequest {
             context: None,
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
-            fence: fence.map(proto::Fence::from),
+            fence: fence.map(|AnyFence(fence)| fence),
         };
         Ok(self.client.write(request).await?.deleted)
     }

@@ -8,7 +8,6 @@ use holdfast_proto::v1 as proto;
 
 use crate::client::Client;
 use crate::error::{Error, Header};
-use crate::rpc::Write;
 use crate::stream::Parts;
 
 /// A row of an export or import.
@@ -91,12 +90,6 @@ pub(crate) async fn import(client: &Client, rows: Vec<Row>) -> Result<u64, Error
         rows: rows.into_iter().map(to_wire).collect(),
     };
     Ok(client.write(request).await?.written)
-}
-
-impl Write for proto::ImportRequest {
-    fn set_context(&mut self, context: proto::WriteContext) {
-        self.context = Some(context);
-    }
 }
 
 fn to_wire(row: Row) -> proto::Row {

@@ -160,13 +160,13 @@ pub struct Watch {
     client: Client,
     /// What is watched; none until the first stream has said it.
     cluster: Option<ClusterId>,
-    options: WatchOptions,
+    filters: Vec<proto::WatchFilter>,
     /// Everything up to this revision was handed out or holds nothing of interest. None until the
     /// first stream has said where it begins.
     cursor: Option<u64>,
     /// Received and not yet handed out, all behind the cursor; and where the cursor goes when the
     /// last of them is.
-    received: VecDeque<Change>,
+    received: VecDeque<proto::WatchEvent>,
     through: u64,
     stream: Option<Stream>,
     /// Where the last stream was, to try others first.
@@ -186,11 +186,28 @@ impl Watch {
     /// # Errors
     /// As [`Watch::next`].
     pub(crate) async fn open(client: Client, options: WatchOptions) -> Result<Watch, Error> {
-        let cursor = options.from_revision.map(|from| from.saturating_sub(1));
+        let filters = options.filters.iter().map(filter).collect();
+        Watch::open_from(client, filters, options.from_revision).await
+    }
+
+    /// Opens a watch of these changes from now on, for [`Watch::next_event`].
+    pub(crate) async fn open_for(
+        client: Client,
+        what: proto::watch_filter::What,
+    ) -> Result<Watch, Error> {
+        Watch::open_from(client, vec![proto::WatchFilter { what: Some(what) }], None).await
+    }
+
+    async fn open_from(
+        client: Client,
+        filters: Vec<proto::WatchFilter>,
+        from_revision: Option<u64>,
+    ) -> Result<Watch, Error> {
+        let cursor = from_revision.map(|from| from.saturating_sub(1));
         let mut watch = Watch {
             client,
             cluster: None,
-            options,
+            filters,
             cursor,
             received: VecDeque::new(),
             through: cursor.unwrap_or(0),
@@ -217,6 +234,15 @@ impl Watch {
     /// changes from there on, or if another cluster has replaced the watched one: read the state and start
     /// a new watch from its revision.
     pub async fn next(&mut self) -> Result<Change, Error> {
+        loop {
+            if let Some(change) = change(self.next_event().await?) {
+                return Ok(change);
+            }
+        }
+    }
+
+    /// As [`Watch::next`], for changes of all kinds.
+    pub(crate) async fn next_event(&mut self) -> Result<proto::WatchEvent, Error> {
         loop {
             if let Some(change) = self.received.pop_front() {
                 let is_last_of_revision =
@@ -245,7 +271,7 @@ impl Watch {
         self.through = self.through.max(through);
         let header = response.header.as_ref().map(Header::from).unwrap_or_default();
         self.client.pool().learn(&header, &response);
-        self.received.extend(response.events.into_iter().filter_map(change));
+        self.received.extend(response.events);
         if self.received.is_empty() {
             self.cursor = Some(self.through);
         }
@@ -345,7 +371,7 @@ impl Watch {
         proto::WatchRequest {
             namespace: self.client.namespace().to_owned(),
             from_revision: self.cursor.map_or(0, |cursor| cursor + 1),
-            filters: self.options.filters.iter().map(filter).collect(),
+            filters: self.filters.clone(),
             progress_ms: u32::try_from(PROGRESS.as_millis()).unwrap_or(0),
         }
     }
@@ -362,7 +388,7 @@ impl Watch {
             .await
             .map_err(|message| Answer::NotSent { message: message.to_string() })?;
         let opened = async {
-            let mut client = rpc::watch(connection.channel.clone());
+            let mut client = rpc::client!(watch_client::WatchClient, connection.channel.clone());
             let mut responses = client.watch(request).await?.into_inner();
             let first = responses.message().await?;
             Ok((responses, first))
@@ -434,7 +460,7 @@ fn filter(filter: &WatchFilter) -> proto::WatchFilter {
     proto::WatchFilter { what: Some(what) }
 }
 
-/// None for an event of a kind that this release does not know.
+/// None for an event of a kind that is not public, or that this release does not know.
 fn change(event: proto::WatchEvent) -> Option<Change> {
     use proto::watch_event::Event as Wire;
     let revision = event.revision;
@@ -469,6 +495,7 @@ fn change(event: proto::WatchEvent) -> Option<Change> {
         Wire::VariableChanged(proto::VariableChanged { key, version }) => {
             Event::Variable { key, version: (version != 0).then_some(version) }
         }
+        Wire::LockChanged(_) => return None,
     };
     Some(Change { revision, event })
 }

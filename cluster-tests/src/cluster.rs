@@ -15,7 +15,7 @@ use holdfast_network::{Network, Route, Rules, host_of};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::node::{NodeProcess, serve_until_end};
+use crate::node::NodeProcess;
 use crate::ports::{self, Port};
 use crate::wait::wait_for;
 
@@ -32,6 +32,8 @@ const TAIL_LINES: usize = 60;
 /// What is special about a cluster. Start from `Options::default()`.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
+    /// Another release for all nodes, in place of the program under test.
+    pub program: Option<PathBuf>,
     /// More arguments for `holdfast serve` on every node, such as `--snapshot-every-entries 500`.
     pub args: Vec<String>,
     /// More environment variables for every node.
@@ -508,15 +510,17 @@ impl Cluster {
     fn form(&self) -> anyhow::Result<()> {
         let node = self.node(0);
         let args = ["form", "--data-dir", &node.data_dir.to_string_lossy(), "--node-id", "1"];
-        let ended = serve_until_end(&args, &[], SETTLE_MAX)?;
-        if ended.stderr.contains("unrecognized subcommand") {
-            // HOLDFAST_BIN may name commit ea948bb, which forms a cluster when it serves.
+        let program = self.options.program.clone().map_or_else(crate::holdfast, Ok)?;
+        let ended = std::process::Command::new(program).env_clear().args(args).output()?;
+        let said = String::from_utf8_lossy(&ended.stderr);
+        if said.contains("unrecognized subcommand") {
+            // The program is commit ea948bb, which forms a cluster when it serves.
             let mut args = serve_args(&node, &self.options);
             args.push("--form".to_owned());
             node.lock().set_args(args);
             return Ok(());
         }
-        ensure!(ended.code == Some(0), "holdfast form: {}", ended.stderr);
+        ensure!(ended.status.success(), "holdfast form: {said}");
         Ok(())
     }
 
@@ -535,6 +539,9 @@ impl Cluster {
             ports::reserve(3)?.try_into().expect("three were asked for");
         let log = dir.join(format!("n{id}.log"));
         let mut process = NodeProcess::new(Vec::new(), self.options.env.clone(), &log)?;
+        if let Some(program) = &self.options.program {
+            process.set_program(program.clone());
+        }
         process.set_descriptors_max(self.options.descriptors_max);
         if let Some(network) = &self.network {
             let listen = peer.address().parse()?;

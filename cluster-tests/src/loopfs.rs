@@ -1,4 +1,4 @@
-//! A file system of our own that the power can be cut from: ext4 in a file, loop-mounted.
+//! A file system of our own that the power can be cut from: ext4 or XFS in a file, loop-mounted.
 //!
 //! A cut is the file system's shutdown ioctl without a log flush: from that moment nothing that was
 //! not synced reaches the file behind the mount, and every later write or sync fails. What a mount
@@ -39,7 +39,8 @@ const OVERLAY: &str = "overlay";
 const INODES: u32 = 32_768;
 
 /// Shuts the file systems at the given mount points down: `_IOR('X', 125, u32)` with
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`, linux/fs/ext4/ext4.h. All in one process, so that they go within
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`, linux/fs/ext4/ext4.h; XFS has the same numbers.
+/// All in one process, so that they go within
 /// microseconds of each other. The tree has no `unsafe` code for an ioctl.
 const SHUTDOWN_PYTHON: &str = "\
 import fcntl, os, struct, sys
@@ -50,9 +51,11 @@ const SHUTDOWN_PERL: &str = "\
 my @fs = map { open(my $f, '<', $_) or die \"open $_: $!\"; $f } @ARGV;
 foreach my $f (@fs) { my $flag = pack('I', 2); ioctl($f, 0x8004587D, $flag) or die \"ioctl: $!\" }";
 
-/// An ext4 file system in a file, mounted as long as this value lives.
+/// A file system in a file, mounted as long as this value lives.
 #[derive(Debug)]
 pub struct LoopFs {
+    /// As mount(8) names it.
+    kind: &'static str,
     dir: PathBuf,
     is_mounted: bool,
 }
@@ -149,24 +152,58 @@ impl LoopFs {
     /// # Errors
     /// As there.
     pub fn create_for(base: &Path, bytes: u64, inodes: u32) -> Result<LoopFs> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        sweep(base);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let dir = base.join(format!("{PREFIX}{}-{count}", std::process::id()));
-        let mut made = LoopFs { dir, is_mounted: false };
-        fs::create_dir_all(made.path())
-            .with_context(|| format!("create {}", made.dir.display()))?;
-        let kind = u64::try_from(rustix::fs::statfs(&made.dir)?.f_type)?;
-        ensure!(kind != TMPFS_MAGIC, "{} is on tmpfs, which has no disk", base.display());
-        fs::File::create(made.image())?.set_len(bytes)?;
         // Nothing is left to a kernel thread that would write to the image later; with a small journal
         // and no more inodes than large values take, that takes no time.
         let inodes = inodes.to_string();
         let args = ["-q", "-F", "-N", &inodes, "-J", "size=16", "-m", "0"];
-        let args = args.into_iter().chain(["-E", "lazy_itable_init=0,lazy_journal_init=0"]);
-        run("mkfs.ext4", args.map(PathBuf::from).chain([made.image()]))?;
+        let args: Vec<&str> =
+            args.into_iter().chain(["-E", "lazy_itable_init=0,lazy_journal_init=0"]).collect();
+        LoopFs::make(base, bytes, "ext4", &args)
+    }
+
+    /// As [`LoopFs::create`], with XFS, which needs 300 MiB.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn create_xfs(base: &Path, bytes: u64) -> Result<LoopFs> {
+        LoopFs::make(base, bytes, "xfs", &["-q", "-f"])
+    }
+
+    fn make(base: &Path, bytes: u64, kind: &'static str, args: &[&str]) -> Result<LoopFs> {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        sweep(base);
+        let count = COUNT.fetch_add(1, Ordering::Relaxed);
+        let dir = base.join(format!("{PREFIX}{}-{count}", std::process::id()));
+        let mut made = LoopFs { kind, dir, is_mounted: false };
+        fs::create_dir_all(made.path())
+            .with_context(|| format!("create {}", made.dir.display()))?;
+        let below = u64::try_from(rustix::fs::statfs(&made.dir)?.f_type)?;
+        ensure!(below != TMPFS_MAGIC, "{} is on tmpfs, which has no disk", base.display());
+        fs::File::create(made.image())?.set_len(bytes)?;
+        let args = args.iter().map(PathBuf::from).chain([made.image()]);
+        run(&format!("mkfs.{kind}"), args)?;
         made.mount()?;
         Ok(made)
+    }
+
+    /// Keeps all that is on it, for [`LoopFs::put_back`]. No process may have a file open on it.
+    ///
+    /// # Errors
+    /// As [`LoopFs::reboot`], or if there is no room for a copy.
+    pub fn keep(&mut self) -> Result<()> {
+        self.unmount()?;
+        copy(&self.image(), &self.kept())?;
+        self.mount()
+    }
+
+    /// Puts everything back to what was kept, as a snapshot of the whole disk does: no program can tell.
+    ///
+    /// # Errors
+    /// As [`LoopFs::keep`].
+    pub fn put_back(&mut self) -> Result<()> {
+        self.unmount()?;
+        copy(&self.kept(), &self.image())?;
+        self.mount()
     }
 
     /// The mount point.
@@ -208,8 +245,12 @@ impl LoopFs {
         self.dir.join("image")
     }
 
+    fn kept(&self) -> PathBuf {
+        self.dir.join("kept")
+    }
+
     fn mount(&mut self) -> Result<()> {
-        let args = ["-t", "ext4", "-o", "loop"].map(PathBuf::from);
+        let args = ["-t", self.kind, "-o", "loop"].map(PathBuf::from);
         run("mount", args.into_iter().chain([self.image(), self.path()]))?;
         self.is_mounted = true;
         Ok(())
@@ -293,6 +334,10 @@ fn remove(dir: &Path) {
     let _was_not_mounted = run("umount", [Path::new("-l"), &dir.join(OVERLAY)]);
     let _was_not_mounted = run("umount", [Path::new("-l"), &dir.join("mount")]);
     let _stays = fs::remove_dir_all(dir);
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    run("cp", [Path::new("--sparse=always"), from, to]).map(drop)
 }
 
 fn run<S: AsRef<OsStr>>(program: &str, args: impl IntoIterator<Item = S>) -> Result<Output> {

@@ -18,6 +18,7 @@ use rustix::process::Signal;
 
 /// A start and its checks take a fraction of this.
 const START_MAX: Duration = Duration::from_secs(20);
+const LOAD_MAX: Duration = Duration::from_secs(3);
 /// Nodes that are tried at the same time.
 const AT_ONCE: usize = 3;
 const VALUES: usize = 400;
@@ -60,7 +61,10 @@ impl Node {
     }
 
     fn store(&self) -> ClusterStore {
-        ClusterStore::new(ClientConfig::new(self.client.endpoints()))
+        let mut config = ClientConfig::new(self.client.endpoints());
+        // A damaged body is asked for elsewhere for so long, and there is no other node.
+        config.call_timeout = LOAD_MAX;
+        ClusterStore::new(config)
     }
 
     async fn fill(&self, random: &mut StdRng) -> anyhow::Result<Kept> {
@@ -102,7 +106,7 @@ impl Node {
 }
 
 /// All files below a directory that can be damaged, in order.
-fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+pub(crate) fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
@@ -117,7 +121,7 @@ fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// Damages a file where it is used; says how.
-fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String> {
+pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String> {
     let mut bytes = std::fs::read(file)?;
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
     let at = random.random_range(0..used);

@@ -27,11 +27,13 @@ async fn a_million_keys() -> anyhow::Result<()> {
     let args = ["--snapshot-every-entries", "500", "--log-keep-entries", "50"];
     let args = args.map(str::to_owned).to_vec();
     let cluster = Cluster::start(3, Options { args, ..Options::default() }).await?;
+    let probe = Probe::start(&cluster, "loads").await?;
     let began = Instant::now();
     load(&cluster, keys, 0).await?;
     let took = began.elapsed();
     let of = format!("{keys} keys of {VALUE_BYTES} bytes");
     report(&format!("{of}: loaded"), format!("{:.0} keys/s", keys as f64 / took.as_secs_f64()));
+    report(&format!("{of}: writes during the load and its checkpoints"), probe.stop().await?);
 
     cluster.written_everywhere().await?;
     let leader = cluster.leader().await?;

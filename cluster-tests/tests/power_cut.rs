@@ -1,7 +1,7 @@
 //! The power of all nodes is cut at once, under load, again and again: every write that was
 //! acknowledged before is there afterwards, and every stored object with its body. // G1, N3, P2
 //!
-//! Each node keeps its data on an ext4 of its own, which is shut down without a log flush: what was
+//! Each node keeps its data on an ext4 or XFS of its own, which is shut down without a log flush: what was
 //! not synced is gone, as after a power cut. Snapshots and purges are frequent, and in some of the
 //! cuts a follower has just been sent a snapshot, or is being sent one.
 //!
@@ -53,11 +53,24 @@ type Ledger = BTreeMap<String, Known>;
 /// Acknowledged objects, and the numbers that their bodies follow from, in the order in which they were saved.
 type Objects = Vec<(Id, u64)>;
 
+/// Makes a disk of that size.
+type MakeDisk = fn(&Path, u64) -> anyhow::Result<LoopFs>;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_power_cuts_of_all_nodes() -> anyhow::Result<()> {
+    survives("ext4", LoopFs::create).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_writes_survive_power_cuts_on_xfs() -> anyhow::Result<()> {
+    survives("XFS", LoopFs::create_xfs).await
+}
+
+async fn survives(on: &str, make_disk: MakeDisk) -> anyhow::Result<()> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        report("power cut", format!("SKIPPED: {why}"));
+    let missing = || make_disk(base, DISK_BYTES).err().map(|error| format!("{error:#}"));
+    if let Some(why) = loopfs::unavailable(base).or_else(missing) {
+        report(&format!("power cut, {on}"), format!("SKIPPED: {why}"));
         // Past the test runner's capture: nobody shall believe that this was tested.
         writeln!(std::io::stderr(), "\nSKIPPED the power cuts: {why}\n")?;
         return Ok(());
@@ -70,7 +83,7 @@ async fn acknowledged_writes_survive_power_cuts_of_all_nodes() -> anyhow::Result
     for cut in 0..cuts {
         let ready = match bed.take() {
             Some(ready) => ready,
-            None => Bed::make(base, is_unsafe).await?,
+            None => Bed::make(base, make_disk, is_unsafe).await?,
         };
         match ready.round(cut, &mut totals).await {
             Ok(again) => bed = Some(again),
@@ -83,8 +96,11 @@ async fn acknowledged_writes_survive_power_cuts_of_all_nodes() -> anyhow::Result
         bed.end();
     }
     let survived = cuts - failures.len();
-    let name = if is_unsafe { "power cut, syncs switched off" } else { "power cut" };
-    report(name, format!("{survived} of {cuts} cuts lost nothing; {totals}"));
+    let how = if is_unsafe { ", syncs switched off" } else { "" };
+    report(
+        &format!("power cut, {on}{how}"),
+        format!("{survived} of {cuts} cuts lost nothing; {totals}"),
+    );
     for failure in &failures {
         println!("{failure}");
     }
@@ -133,10 +149,10 @@ struct Bed {
 }
 
 impl Bed {
-    async fn make(base: &Path, is_unsafe: bool) -> anyhow::Result<Bed> {
+    async fn make(base: &Path, make_disk: MakeDisk, is_unsafe: bool) -> anyhow::Result<Bed> {
         let mut disks = Vec::new();
         for _ in 0..NODES {
-            disks.push(LoopFs::create(base, DISK_BYTES)?);
+            disks.push(make_disk(base, DISK_BYTES)?);
         }
         // Entries hold many requests under load: these are a few snapshots and purges a second.
         let mut args = vec!["--snapshot-every-entries=20", "--log-keep-entries=5"];

@@ -227,6 +227,8 @@ async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
     ensure!(!lost.committed, "{lost:?}");
     let mut deleter = Raw::on_leader_and_follower(&cluster).await?.pop().context("two")?;
     committed(&deleter.commit(vec![], vec![delete(b"count")]).await?)?;
+    // A conflict is told as of its revision or later: later is when the follower has applied the delete, too.
+    ensure!(other.variables(&[b"count"]).await?.variables[0].version == 0, "it is deleted");
     let repeated =
         other.commit_in(context, vec![absent(b"count")], vec![put(b"count", "3")]).await?;
     ensure!(!repeated.committed && repeated.conflicts_total == 1, "{repeated:?}");

@@ -8,7 +8,7 @@
 use std::hint::black_box;
 
 use holdfast_machine::{
-    Command, Entry, LogPosition, Origin, Payload, Request, State, masters, sessions, state,
+    Command, Entry, LogPosition, Origin, Payload, Request, State, masters, sessions, values,
 };
 
 const BATCH: u64 = 64;
@@ -64,7 +64,7 @@ fn processor_ns() -> u64 {
 fn set(key: u64, len: usize, tag: u64) -> Command {
     let mut value = vec![b'v'; len];
     value[..8].copy_from_slice(&tag.to_le_bytes());
-    Command::State(state::Command::Set {
+    Command::State(values::Command::Set {
         namespace: "default".to_owned(),
         object: 1,
         name: format!("key-{key:08}"),
@@ -86,7 +86,7 @@ fn main() {
     cost.measure("object ids", BATCH, |nth| {
         let (namespace, class_name) = ("default".to_owned(), "Class".to_owned());
         let name = format!("object-{nth}");
-        Command::State(state::Command::GetObjectId { namespace, name, class_name })
+        Command::State(values::Command::GetObjectId { namespace, name, class_name })
     });
     cost.measure("new keys of 200 bytes", rows, |nth| set(nth, 200, 0));
     let scattered = |nth: u64| nth.wrapping_mul(0x9e37_79b9_7f4a_7c15) % rows;

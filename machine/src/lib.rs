@@ -7,9 +7,9 @@
 //! of a cluster applies the same entries in the same order, so every node holds the same rows.
 //!
 //! A request comes with the session it was made in, so that a retry finds the outcome of the first try
-//! ([`sessions`]). What a request does belongs to its connector: [`state`] (object state) with [`creators`]
+//! ([`sessions`]). What a request does belongs to its connector: [`values`] (object state) with [`creators`]
 //! (who may create a value), [`masters`] (masters and their leases), [`changesources`] (who owns a change
-//! source), [`objects`] (stored objects) and [`stm`] (variables that transactions share).
+//! source), [`locks`], [`objects`] (stored objects) and [`stm`] (variables that transactions share).
 //!
 //! # Invariants
 //!
@@ -26,29 +26,13 @@
 //!
 //! # Map
 //!
-//! | file | holds |
+//! | room | holds |
 //! |---|---|
-//! | `machine.rs` | [`State`], apply, rows in and out |
-//! | `header.rs` | [`Header`]: position in the log, revision, clock, digest |
-//! | `entry.rs` | [`Entry`], [`Request`], [`Command`], [`Reply`], [`Response`] and their bytes |
-//! | `refusal.rs`, `fault.rs` | every deterministic no; every reason to stop |
-//! | `admit.rs`, `growth.rs` | what the leader can decide before it proposes; how much a request adds |
-//! | `table.rs`, `encoding.rs` | typed tables over the map; ordered keys, versioned values |
-//! | `sessions.rs` | exactly-once |
-//! | `state.rs`, `masters.rs`, `changesources.rs`, `objects.rs`, `stm.rs` | one connector each |
-//! | `creators.rs` | who may create a value, and who waits for that |
-//! | `edit.rs` | changes that are computed from the value that is there |
-//! | `import.rs` | taking in rows from elsewhere |
-//! | `events.rs` | what changes mean to those who watch |
-//! | `leases.rs` | the rows of leases, and when they lapse |
-//! | `claims.rs` | the rows of change sources: what gives and takes claims |
-//! | `queues.rs` | who waits for which change source |
-//! | `groups.rs` | which change sources are owned together |
-//! | `stored.rs` | the rows of stored objects: which are seen |
-//! | `uploads.rs` | what is staged, committed and settles |
-//! | `chunks.rs` | bodies by hash, and who names them |
-//! | `inspect.rs`, `grouped.rs` | rows for people, and whether they agree; numbers for people |
-//! | `digest.rs`, `level.rs`, `limits.rs` | agreement, upgrades, bounds |
+//! | `ground` | typed tables over the one map, their encoding, the header, bounds, refusals and faults. It knows no connector |
+//! | `connectors` | what requests do: `values` (object state), `ownership` (masters, leases, change sources), `objects`, `stm` |
+//! | `apply` | [`Entry`] and the list of connectors, apply, sessions, and what the leader decides before it proposes |
+//!
+//! Each room imports only those above it in this table, and `scripts/check-imports` proves it.
 //!
 //! # What it leaves out
 //!
@@ -58,53 +42,29 @@
 // Floats round differently; clippy.toml bans the rest of what apply may not depend on.
 #![deny(clippy::float_arithmetic, clippy::disallowed_types, clippy::disallowed_methods)]
 
-mod admit;
-pub mod changesources;
-mod chunks;
-mod claims;
-pub mod creators;
-pub mod digest;
-mod edit;
-mod encoding;
-mod entry;
-pub mod events;
-mod fault;
-mod grouped;
-mod groups;
-mod growth;
-mod header;
-pub mod import;
-pub mod inspect;
-mod leases;
-pub mod level;
-pub mod limits;
-mod machine;
-pub mod masters;
-pub mod objects;
+mod apply;
+mod connectors;
+mod ground;
+
+pub use apply::admit::Admission;
+pub use apply::connectors::{Command, Event, Reply};
+pub use apply::entry::{Entry, Origin, Request, Response};
+pub use apply::machine::{Applied, Payload};
+pub use apply::{import, inspect, sessions};
+pub use connectors::ownership::{changesources, locks, masters};
+/// The name of [`values`] in programs that were written for commit ea948bb.
+#[doc(hidden)]
+pub use connectors::values as state;
+pub use connectors::values::edit::Edit;
+pub use connectors::values::{self, creators};
+pub use connectors::{fenced, objects, stm};
+pub use ground::chunks::{BodyChange, Hash};
+pub use ground::encoding::CodecError;
+pub use ground::fault::Fault;
+pub use ground::grouped::grouped;
+pub use ground::header::{Header, LogPosition};
 #[cfg(feature = "plant")]
-pub mod plant;
-mod queues;
-mod refusal;
-pub mod sessions;
-pub mod state;
-pub mod stm;
-mod stored;
-mod table;
-mod uploads;
-
-pub use admit::Admission;
-pub use chunks::{BodyChange, Hash};
-pub use edit::Edit;
-pub use encoding::CodecError;
-pub use entry::{Command, Entry, Origin, Reply, Request, Response};
-pub use events::Event;
-pub use fault::Fault;
-pub use grouped::grouped;
-pub use header::{Header, LogPosition};
-pub use machine::{Applied, Change, Payload, State};
-pub use refusal::{Field, Refusal, RefusalKind};
-
-/// Shared bytes: a row's key or value, or a value on its way into a row.
-///
-/// Cloning one copies a pointer, so that a snapshot, the disk and a watcher can hold the same row.
-pub type Bytes = std::sync::Arc<[u8]>;
+pub use ground::plant;
+pub use ground::refusal::{Field, Reach, Refusal, RefusalKind};
+pub use ground::rows::{Change, State};
+pub use ground::{Bytes, digest, level, limits};

@@ -7,42 +7,12 @@ use holdfast_machine::limits::{
     CLAIMS_PER_MASTER_MAX, GRANTS_PER_ENTRY_MAX, GROUP_MEMBERS_MAX, PLACES_PER_LEASE_MAX,
     WAITERS_PER_SOURCE_MAX,
 };
-use holdfast_machine::{
-    Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, masters, sessions,
-};
+use holdfast_machine::{Command, Refusal, Reply, masters};
 
-const NAMESPACE: &str = "default";
-
-/// A state with one session, which makes all writes.
-struct Cluster {
-    state: State,
-    index: u64,
-    seq: u64,
-}
+mod support;
+use support::{Cluster, NAMESPACE};
 
 impl Cluster {
-    fn new() -> Cluster {
-        let mut cluster = Cluster { state: State::new(), index: 0, seq: 0 };
-        let open = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
-        cluster.apply(vec![Request { origin: None, command: open }]);
-        cluster
-    }
-
-    fn apply(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Refusal>> {
-        let entry = Entry { clock_ms: 0, wall_ms: 0, requests };
-        let at = LogPosition { term: 1, index: self.index };
-        self.index += 1;
-        let applied = self.state.apply(at, Payload::Batch(&entry)).expect("no fault");
-        applied.responses.into_iter().map(|response| response.outcome).collect()
-    }
-
-    fn run(&mut self, command: Command) -> Result<Reply, Refusal> {
-        self.seq += 1;
-        let seq = self.seq;
-        let origin = Some(Origin { session: 1, seq, first_incomplete: seq, resent: false });
-        self.apply(vec![Request { origin, command }]).remove(0)
-    }
-
     fn lease(&mut self, name: &str) -> u64 {
         let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
         let (instance, ttl_ms, grace_ms) = ([7; 32], 1_000_000, 0);

@@ -4,7 +4,7 @@
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};
 use holdfast_machine::{
-    Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, sessions, state,
+    Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, sessions, values,
 };
 
 const NAMESPACE: &str = "default";
@@ -25,7 +25,7 @@ impl Cluster {
         cluster.apply(vec![Request { origin: None, command: open }]);
         let (name, class_name) = ("builder".to_owned(), "Builder".to_owned());
         let namespace = NAMESPACE.to_owned();
-        let object = state::Command::GetObjectId { namespace, name, class_name };
+        let object = values::Command::GetObjectId { namespace, name, class_name };
         cluster.run(Command::State(object)).expect("it is new");
         cluster
     }
@@ -57,7 +57,7 @@ impl Cluster {
     fn create(&mut self, name: &str, token: u64) -> Result<Reply, Refusal> {
         let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
         let (object, value, fence, token) = (1, b"made".as_slice().into(), None, Some(token));
-        let create = state::Command::Create { namespace, object, name, value, fence, token };
+        let create = values::Command::Create { namespace, object, name, value, fence, token };
         self.run(Command::State(create))
     }
 
@@ -94,7 +94,7 @@ fn at_most_1_000_stand_in_line_and_a_value_sends_all_away() {
 
     let rows = cluster.state.len();
     let created = cluster.create("key", tokens[0]);
-    assert!(matches!(created, Ok(Reply::State(state::Reply::Created { created: true, .. }))));
+    assert!(matches!(created, Ok(Reply::State(values::Reply::Created { created: true, .. }))));
     assert_eq!(cluster.line("key"), []);
     // Two rows for each place and one for the creator have gone; the value has come.
     assert_eq!(cluster.state.len(), rows - 2 * 1000 - 1 + 1);

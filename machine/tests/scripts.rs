@@ -96,3 +96,8 @@ fn admit() {
 fn formats() {
     run_area("formats");
 }
+
+#[test]
+fn locks() {
+    run_area("locks");
+}

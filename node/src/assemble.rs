@@ -16,6 +16,7 @@ use crate::leadership;
 use crate::measures::Measures;
 use crate::node::Node;
 use crate::propose::Proposer;
+use crate::quota::Quota;
 use crate::raft::convert;
 use crate::raft::log::Log;
 use crate::raft::machine::{Applied, StateMachine, applied_index, snapshot_meta};
@@ -25,11 +26,10 @@ use crate::raft::peer::SnapshotCounters;
 use crate::raft::roster::Trust;
 use crate::raft::types::{Member, Raft};
 use crate::read::Reads;
-use crate::room::Room;
 use crate::runtime::{self, Pace, watch};
 use crate::standing::{self, Unfit};
 use crate::store::{DataDir, LogStore, StateStore, StoreError};
-use crate::{agree, expire, level, members, trim};
+use crate::{digests, expire, level, members, trim};
 
 /// How long consensus may have stopped by itself before the node stops too.
 const FAILURE_WATCH_PAUSE: Duration = Duration::from_millis(250);
@@ -102,8 +102,8 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     let lead = leadership::follow(&raft, &applied, &pace, config.election_max_ms, &tasks);
     let reads =
         Reads::start(raft.clone(), Arc::clone(&applied), lead.clone(), peers.clone(), &tasks);
-    let room = Arc::new(Room::new(config.quota_bytes, config.disk_floor_bytes));
-    let proposer = Proposer::start(&raft, &applied, &lead, &reads, &room, &tasks);
+    let quota = Arc::new(Quota::new(config.quota_bytes, config.disk_floor_bytes));
+    let proposer = Proposer::start(&raft, &applied, &lead, &reads, &quota, &tasks);
     let forwarder = Forwarder::start(peers.clone(), &tasks);
     let node = Arc::new(Node {
         config,
@@ -118,7 +118,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         log,
         store,
         held: Node::held_calls(),
-        room,
+        quota,
         attachable: Node::attachable_leases(),
         closing: watch::channel(false).0,
         measures: Measures::default(),
@@ -265,7 +265,7 @@ fn background(node: &Arc<Node>) {
     node.tasks.spawn(level::raise(Arc::clone(node)));
     let watched = Arc::clone(node);
     node.tasks.spawn(async move {
-        let text = agree::watch(Arc::clone(&watched)).await;
+        let text = digests::watch(Arc::clone(&watched)).await;
         watched.stop_for(text);
     });
     let watched = Arc::clone(node);

@@ -12,14 +12,11 @@ use holdfast_proto::peer;
 use holdfast_proto::peer::forward_response::Outcome;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::leadership::Leader;
-use crate::node::Node;
-use crate::places::{Limits, Place, Places};
+use crate::admission::{AdmissionQueue, Limits, Place};
 use crate::propose::{Attempt, Failed, NotProposed};
-use crate::raft::machine::applied_index;
+use crate::quota::NoRoom;
 use crate::raft::network::{ForwardStream, Peers};
 use crate::raft::peer::PeerError;
-use crate::room::NoRoom;
 use crate::runtime::{self, Instant};
 
 /// How many requests are on their way to the leader, from their arrival to their answer; one more
@@ -35,7 +32,7 @@ const OPEN_MAX: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     queue: mpsc::Sender<Outgoing>,
-    pub(crate) places: Places,
+    pub(crate) admission: AdmissionQueue,
 }
 
 struct Outgoing {
@@ -56,7 +53,7 @@ impl Forwarder {
     pub(crate) fn start(peers: Peers, tasks: &runtime::Tasks) -> Forwarder {
         let (queue, outgoing) = mpsc::channel(ON_THEIR_WAY.calls_max);
         tasks.spawn(run(peers, outgoing));
-        Forwarder { queue, places: Places::new(ON_THEIR_WAY) }
+        Forwarder { queue, admission: AdmissionQueue::new(ON_THEIR_WAY) }
     }
 
     /// Sends a request to the leader and waits for its answer, at most until the deadline.
@@ -70,7 +67,7 @@ impl Forwarder {
             reason: NotProposed::Overloaded,
             message: error.to_string(),
         })?;
-        let place = self.places.take(encoded.len()).map_err(|crowded| Failed::NotProposed {
+        let place = self.admission.take(encoded.len()).map_err(|crowded| Failed::NotProposed {
             reason: NotProposed::Overloaded,
             message: crowded.to_string(),
         })?;
@@ -194,37 +191,8 @@ fn break_off(link: Link, cause: &str) {
     }
 }
 
-impl Node {
-    /// The leader's side: proposes a forwarded request, if this node leads: one hop and no further.
-    pub(crate) async fn take_forwarded(
-        &self,
-        request: peer::ForwardRequest,
-    ) -> peer::ForwardResponse {
-        let deadline = runtime::now() + Duration::from_millis(request.timeout_ms);
-        let attempt = match Request::decode(&request.request) {
-            Ok(decoded) if matches!(self.lead.borrow().leader, Leader::Me(_)) => {
-                let proposed = self.proposer.propose(decoded);
-                let unknown = || Err(Failed::Unknown("no answer before the deadline".to_owned()));
-                runtime::until(deadline, proposed).await.unwrap_or_else(unknown)
-            }
-            Ok(_) => Err(Failed::NotProposed {
-                reason: NotProposed::NotLeader,
-                message: format!("n{} is not the leader", self.peers.own().node_id),
-            }),
-            Err(error) => Err(Failed::NotProposed {
-                reason: NotProposed::Overloaded,
-                message: format!("decode the forwarded request: {error}"),
-            }),
-        };
-        if attempt.is_ok() {
-            // Who has written there may read there next.
-            self.notices.hurry(applied_index(&self.applied.state()));
-        }
-        peer::ForwardResponse { id: request.id, outcome: Some(outcome_to_wire(attempt)) }
-    }
-}
-
-fn outcome_to_wire(attempt: Attempt) -> Outcome {
+/// What a leader answers to a forwarded request.
+pub(crate) fn outcome_to_wire(attempt: Attempt) -> Outcome {
     match attempt {
         Ok(response) => match response.encode() {
             Ok(bytes) => Outcome::Response(Bytes::from(bytes)),

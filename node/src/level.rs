@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_machine::level;
+use holdfast_machine::{Request, level};
 
 use crate::leadership::Leader;
 use crate::node::Node;
@@ -73,7 +73,7 @@ async fn propose(node: &Node, to: u32) {
     // As random as the cluster's id, and the same whoever proposes it.
     let random = blake3::hash(node.peers.own().cluster_id.as_bytes());
     let random = random.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
-    let proposed = node.proposer.propose(level::raise(to, random));
+    let proposed = node.proposer.propose(Request::raise(to, random));
     match runtime::until(runtime::now() + RAISE_MAX, proposed).await {
         Some(Ok(_)) => tracing::info!(
             "raised the feature level of the state to {to}: all members support it; nodes of older \

@@ -1,17 +1,6 @@
 //! One node of a Holdfast cluster.
 //!
-//! The layers, each importing only those below it:
-//!
-//! ```text
-//! serve        start and stop: directory, identity, sockets
-//! grpc         services: protobuf in, commands out
-//! metrics      what a node shows of itself
-//! node         every call comes through here: tried here or at the leader, held, or refused
-//! propose  read  watch  forward  members  expire  agree  measures  readiness
-//! leadership   who leads, and the cluster clock of a leader's term
-//! raft         openraft's traits on our store, state machine and peer protocol
-//! store        what is durable: sled with its guards
-//! ```
+//! ARCHITECTURE.md has the layers, and `scripts/check-imports` proves that each imports only those below it.
 //!
 //! sled appears only under `store`, openraft's traits only under `raft`, tonic only under `grpc`,
 //! `serve` and `raft::network`; nothing but `runtime` names the async runtime.
@@ -26,10 +15,13 @@
     )
 )]
 
-mod agree;
+mod admission;
 mod alarm;
 mod assemble;
 pub mod config;
+mod digests;
+#[cfg(not(feature = "sim"))]
+mod disk_watch;
 mod expire;
 mod forward;
 #[cfg(not(feature = "sim"))]
@@ -43,19 +35,16 @@ mod members;
 mod metrics;
 mod node;
 mod pins;
-mod places;
 mod propose;
+mod quota;
 mod raft;
 mod read;
 mod readiness;
-mod room;
 mod runtime;
 #[cfg(not(feature = "sim"))]
 mod serve;
 #[cfg(feature = "sim")]
 pub mod sim;
-#[cfg(not(feature = "sim"))]
-mod space;
 mod standing;
 #[cfg(not(feature = "sim"))]
 pub mod store;

@@ -8,7 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use crate::node::WriteFailed;
+use crate::propose::WriteFailed;
 use crate::read::ReadFailed;
 
 /// The label `outcome`.

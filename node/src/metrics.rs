@@ -22,11 +22,11 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
+use crate::admission::AdmissionQueue;
 use crate::alarm;
 use crate::leadership::Leader;
 use crate::members;
 use crate::node::Node;
-use crate::places::Places;
 use crate::store::sync;
 
 /// The metrics of one node.
@@ -98,7 +98,7 @@ impl Collector for Now {
         self.replication(&mut page)?;
         self.writing(&mut page)?;
         self.waiting(&mut page)?;
-        self.room(&mut page)?;
+        self.quota(&mut page)?;
         self.state(&mut page)
     }
 }
@@ -214,28 +214,28 @@ impl Now {
 
     fn waiting(&self, page: &mut Page<'_>) -> fmt::Result {
         let node = &self.0;
-        let places = [
+        let admission = [
             ("held", &node.held),
-            ("proposed", &node.proposer.places),
-            ("forwarded", &node.forwarder.places),
+            ("proposed", &node.proposer.admission),
+            ("forwarded", &node.forwarder.admission),
         ];
-        let by_queue = |value: fn(&Places) -> u64| {
-            places.map(|(name, places)| ([("queue", name.to_owned())], value(places)))
+        let by_queue = |value: fn(&AdmissionQueue) -> u64| {
+            admission.map(|(name, admission)| ([("queue", name.to_owned())], value(admission)))
         };
         page.gauge_by(
             "waiting_calls",
             "Writes waiting for a leader (held), to be proposed, or for the leader's answer (forwarded)",
-            by_queue(|places| places.taken() as u64),
+            by_queue(|admission| admission.taken() as u64),
         )?;
         page.bytes_by(
             "waiting",
             "Size of the names and values of the waiting writes",
-            by_queue(|places| places.taken_bytes() as u64),
+            by_queue(|admission| admission.taken_bytes() as u64),
         )?;
         page.counters_by(
             "overloaded",
             "Writes refused because too many were already waiting",
-            by_queue(Places::turned_away),
+            by_queue(AdmissionQueue::turned_away),
         )?;
         page.gauge(
             "reads_waiting",
@@ -245,11 +245,11 @@ impl Now {
         page.gauge("watches", "Open watches on this node", node.applied.watches())
     }
 
-    fn room(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn quota(&self, page: &mut Page<'_>) -> fmt::Result {
         let node = &self.0;
-        page.bytes("quota", "Size limit of the state", node.room.quota_bytes())?;
+        page.bytes("quota", "Size limit of the state", node.quota.quota_bytes())?;
         // Nothing before the first look.
-        let space = node.room.space();
+        let space = node.quota.space();
         page.bytes_by(
             "disk_free",
             "Free space on the disk of the data directory",
@@ -278,7 +278,7 @@ impl Now {
             &Unit::Seconds,
             [([], node.waits_for_disk().write.as_secs_f64())],
         )?;
-        let (quota, disk) = node.room.refused();
+        let (quota, disk) = node.quota.refused();
         let refused = [("quota", quota), ("disk", disk)];
         page.counters_by(
             "growth_refused",

@@ -9,22 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::{Request, Response, State};
+use holdfast_proto::peer;
 use tokio::sync::Semaphore;
 
+use crate::admission::{AdmissionQueue, Limits};
 use crate::alarm::Alarms;
 use crate::config::Config;
-use crate::forward::Forwarder;
+use crate::forward::{self, Forwarder};
 use crate::leadership::{Lead, Leader};
 use crate::measures::Measures;
-use crate::places::{Limits, Places};
-use crate::propose::{Attempt, Failed, NotProposed, Proposer};
-use crate::raft::machine::Applied;
+use crate::propose::{Attempt, Failed, NotProposed, Proposer, WriteFailed};
+use crate::quota::Quota;
+use crate::raft::machine::{Applied, applied_index};
 use crate::raft::network::Peers;
 use crate::raft::notices::Notices;
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::types::Raft;
 use crate::read::{ReadFailed, Reads};
-use crate::room::Room;
 use crate::runtime::{self, Instant, Pace, watch};
 use crate::store::{DataDir, LogStore, StateStore};
 
@@ -36,15 +37,6 @@ const ATTACHED_MAX: usize = 4096;
 /// Pause before another try, such as at a leader that is not ready yet; a change of the lead ends
 /// it.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-
-/// Why a write has no answer.
-#[derive(Clone, Debug)]
-pub(crate) enum WriteFailed {
-    /// It was not applied and never will be.
-    NotApplied { reason: NotProposed, message: String },
-    /// It may have been applied.
-    Unknown(String),
-}
 
 /// Everything that serves calls.
 pub(crate) struct Node {
@@ -60,8 +52,8 @@ pub(crate) struct Node {
     pub(crate) log: LogStore,
     /// Where the bodies of stored objects are read from.
     pub(crate) store: StateStore,
-    pub(crate) held: Places,
-    pub(crate) room: Arc<Room>,
+    pub(crate) held: AdmissionQueue,
+    pub(crate) quota: Arc<Quota>,
     /// One permit for each further lease that may be attached to this node.
     pub(crate) attachable: Arc<Semaphore>,
     /// True from when the node closes its clients' connections: that they break means nothing then.
@@ -81,8 +73,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn held_calls() -> Places {
-        Places::new(HELD)
+    pub(crate) fn held_calls() -> AdmissionQueue {
+        AdmissionQueue::new(HELD)
     }
 
     pub(crate) fn attachable_leases() -> Arc<Semaphore> {
@@ -264,5 +256,35 @@ async fn moved_on(lead: &mut watch::Receiver<Lead>, term: u64) {
     if moved.await.is_err() {
         // The node stops; the attempt itself then ends.
         std::future::pending().await
+    }
+}
+
+impl Node {
+    /// The leader's side: proposes a forwarded request, if this node leads: one hop and no further.
+    pub(crate) async fn take_forwarded(
+        &self,
+        request: peer::ForwardRequest,
+    ) -> peer::ForwardResponse {
+        let deadline = runtime::now() + Duration::from_millis(request.timeout_ms);
+        let attempt = match Request::decode(&request.request) {
+            Ok(decoded) if matches!(self.lead.borrow().leader, Leader::Me(_)) => {
+                let proposed = self.proposer.propose(decoded);
+                let unknown = || Err(Failed::Unknown("no answer before the deadline".to_owned()));
+                runtime::until(deadline, proposed).await.unwrap_or_else(unknown)
+            }
+            Ok(_) => Err(Failed::NotProposed {
+                reason: NotProposed::NotLeader,
+                message: format!("n{} is not the leader", self.peers.own().node_id),
+            }),
+            Err(error) => Err(Failed::NotProposed {
+                reason: NotProposed::Overloaded,
+                message: format!("decode the forwarded request: {error}"),
+            }),
+        };
+        if attempt.is_ok() {
+            // Who has written there may read there next.
+            self.notices.hurry(applied_index(&self.applied.state()));
+        }
+        peer::ForwardResponse { id: request.id, outcome: Some(forward::outcome_to_wire(attempt)) }
     }
 }

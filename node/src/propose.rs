@@ -22,12 +22,12 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use crate::admission::{AdmissionQueue, Limits, Place};
 use crate::leadership::{Epoch, Lead, Leader};
-use crate::places::{Limits, Place, Places};
+use crate::quota::{Growth, NoRoom, Quota};
 use crate::raft::machine::Applied;
 use crate::raft::types::{Batch, Raft};
 use crate::read::Reads;
-use crate::room::{Growth, NoRoom, Room};
 use crate::runtime::{self, watch};
 use crate::store::sync;
 use crate::turns::Turns;
@@ -58,6 +58,15 @@ pub(crate) enum NotProposed {
     NoRoom(NoRoom),
 }
 
+/// Why a write has no answer.
+#[derive(Clone, Debug)]
+pub(crate) enum WriteFailed {
+    /// It was not applied and never will be.
+    NotApplied { reason: NotProposed, message: String },
+    /// It may have been applied.
+    Unknown(String),
+}
+
 pub(crate) type Attempt = Result<Response, Failed>;
 
 /// Counts for status and metrics.
@@ -73,7 +82,7 @@ pub(crate) struct Counters {
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Pending>,
-    pub(crate) places: Places,
+    pub(crate) admission: AdmissionQueue,
     pub(crate) counters: Arc<Counters>,
     turns: Turns,
 }
@@ -95,7 +104,7 @@ impl Proposer {
         applied: &Arc<Applied>,
         lead: &watch::Receiver<Lead>,
         reads: &Reads,
-        room: &Arc<Room>,
+        quota: &Arc<Quota>,
         tasks: &runtime::Tasks,
     ) -> Proposer {
         let (queue, waiting) = mpsc::channel(QUEUE.calls_max);
@@ -105,20 +114,20 @@ impl Proposer {
             applied: Arc::clone(applied),
             lead: lead.clone(),
             reads: reads.clone(),
-            room: Arc::clone(room),
+            quota: Arc::clone(quota),
             requeue: queue.downgrade(),
             on_their_way: Arc::default(),
             in_flight: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
             counters: Arc::clone(&counters),
         };
         tasks.spawn(worker.run(waiting));
-        Proposer { queue, places: Places::new(QUEUE), counters, turns: Turns::default() }
+        Proposer { queue, admission: AdmissionQueue::new(QUEUE), counters, turns: Turns::default() }
     }
 
     /// Proposes a request on this node, which leads, and waits for its answer.
     pub(crate) async fn propose(&self, request: Request) -> Attempt {
         let (answer, wait) = oneshot::channel();
-        let place = self.places.take(request.encoded_len_hint());
+        let place = self.admission.take(request.encoded_len_hint());
         let place = place.map_err(|crowded| not_proposed(NotProposed::Overloaded, &crowded))?;
         let entries_before = self.counters.entries.load(Ordering::Relaxed);
         let turn = self.turns.take(&request).await;
@@ -158,7 +167,7 @@ struct Worker {
     applied: Arc<Applied>,
     lead: watch::Receiver<Lead>,
     reads: Reads,
-    room: Arc<Room>,
+    quota: Arc<Quota>,
     requeue: mpsc::WeakSender<Pending>,
     on_their_way: KeysOnTheirWay,
     in_flight: Arc<Semaphore>,
@@ -235,7 +244,7 @@ impl Worker {
             Admission::Answer(_) if !pending.through_log => self.answer_behind_barrier(pending),
             Admission::Answer(_) | Admission::Propose => {
                 let growth = state.growth(&pending.request);
-                match self.room.admit(growth, || self.applied.state().bytes()) {
+                match self.quota.admit(growth, || self.applied.state().bytes()) {
                     Ok(growth) => open.growth.push(growth),
                     Err(no_room) => {
                         let failed = not_proposed(NotProposed::NoRoom(no_room), &no_room);

@@ -143,13 +143,13 @@ impl Values {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_machine::{Command, Origin, state};
+    use holdfast_machine::{Command, Origin, values};
 
     use super::*;
 
     /// Session `session` wants to replace what it has read.
     async fn take(turns: &Turns, session: u64) -> Turn {
-        let command = state::Command::Set {
+        let command = values::Command::Set {
             namespace: "default".to_owned(),
             object: 1,
             name: "name".to_owned(),

@@ -3,6 +3,19 @@
 //! The definitions under `proto/` are the contract; this crate holds the Rust generated from them. It
 //! contains nothing of Raft, storage or commands: the API and the log are separate formats, and only the
 //! service files of the node convert between them.
+//!
+//! [`for_each_call!`] lists the calls, so that neither the node nor the client keeps a list. It invokes the
+//! macro that it is given with a line like this one for each call:
+//!
+//! ```text
+//! piped "/holdfast.v1.Stm/Commit" "stm.commit" stm_server::Stm stm_client::StmClient
+//!     commit(CommitRequest) -> CommitResponse, context
+//! ```
+//!
+//! The first word is `piped` or `single` for a unary call, `parts` for one answer in several messages, and
+//! `stream` for any other stream. `context` marks a write in a session.
+
+include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
 /// The client API: one service for each connector, and `Cluster` for sessions and members.
 pub mod v1 {

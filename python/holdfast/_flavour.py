@@ -10,7 +10,7 @@ import functools
 import os
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast import lease, watch
+from holdfast import lease, locks, watch
 from holdfast._engine.context import Context
 from holdfast._engine.engine import Engine
 
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
+    from holdfast.changesources import LockFence
     from holdfast.lease import Loss
     from holdfast.masters import Lease
 
@@ -84,6 +85,37 @@ class LeaseFacade(Facade[lease.LeaseHolder]):
         So the callback also runs while the program's event loop is blocked.
         """
         self._core.on_lost(callback)
+
+
+class LockFacade(Facade[locks.HeldLock]):
+    """What can be asked of a lock that is held, without waiting."""
+
+    @property
+    def fence(self) -> LockFence:
+        """Proof that the lock is held, for writes: ``fence=lock.fence``."""
+        return self._core.fence
+
+    @property
+    def slot(self) -> int:
+        """The slot, from 0 on."""
+        return self._core.slot
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the lock is still held. Only reads the clock and never waits."""
+        return self._core.lease.is_live
+
+    def check(self) -> None:
+        """As :attr:`is_live`.
+
+        Raises:
+            LeaseLost: the lock is no longer held.
+        """
+        self._core.lease.check()
+
+    def on_lost(self, callback: Callable[[Loss], object]) -> None:
+        """Calls back on a separate thread once the lock is lost; at once if it is already lost."""
+        self._core.lease.on_lost(callback)
 
 
 class WatchFacade(Facade[watch.Watch]):

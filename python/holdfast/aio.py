@@ -12,7 +12,7 @@ import inspect
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
-from holdfast import changesources, cluster, lease, masters, state, transfer, watch
+from holdfast import changesources, cluster, lease, locks, masters, state, transfer, watch
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._flavour import (
@@ -20,6 +20,7 @@ from holdfast._flavour import (
     ClientFacade,
     Facade,
     LeaseFacade,
+    LockFacade,
     WatchFacade,
     documented,
 )
@@ -222,6 +223,37 @@ class LeaseHolder(LeaseFacade):
             await self.close()
 
 
+class HeldLock(LockFacade):
+    """A lock that this program holds; see ``holdfast.locks.HeldLock``.
+
+    As a context manager, frees the lock at the end, unless it is already lost.
+    """
+
+    release = awaitable(locks.HeldLock.release)
+
+    async def __aenter__(self) -> HeldLock:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self.is_live:
+            await self.release()
+
+
+class Locks(Facade[locks.Locks]):
+    """Locks; see ``holdfast.locks.Locks``."""
+
+    get = awaitable(locks.Locks.get)
+    list_locks = awaitable(locks.Locks.list_locks)
+    release = awaitable(locks.Locks.release)
+
+    async def hold(
+        self, name: str, *, slots: locks.Slots = 1, ttl: float = 10.0, wait: float | None = None
+    ) -> HeldLock:
+        """See ``holdfast.locks.Locks.hold``."""
+        holding = self._core.hold(name, slots=slots, ttl=ttl, wait=wait)
+        return HeldLock(await _or_undone(task.start(holding), locks.HeldLock.give_up))
+
+
 class Watch(WatchFacade):
     """A stream of changes, in order; see ``holdfast.watch.Watch``."""
 
@@ -260,6 +292,11 @@ class Client(ClientFacade):
     def cluster(self) -> Cluster:
         """The cluster itself: status and members."""
         return Cluster(cluster.Cluster(self.context))
+
+    @property
+    def locks(self) -> Locks:
+        """Locks."""
+        return Locks(locks.Locks(self.context))
 
     @property
     def changesources(self) -> ChangeSources:

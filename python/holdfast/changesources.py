@@ -10,10 +10,9 @@ step and under one token.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Union
 
-from holdfast._engine import calls
-from holdfast._wire import changesources_pb2, common_pb2
+from holdfast._wire import calls, changesources_pb2, common_pb2
 from holdfast.errors import AlreadyClaimed, Claimant, Header
 from holdfast.masters import malformed
 
@@ -46,6 +45,24 @@ class Fence:
     def to_wire(self) -> common_pb2.Fence:
         """The message that is sent with a write."""
         return common_pb2.Fence(changesource_id=self.changesource_id, token=self.token)
+
+
+@dataclass(frozen=True)
+class LockFence:
+    """Proof that a lock is held, checked when a write is applied."""
+
+    lock: str
+    """The name of the lock."""
+    token: int
+    """The token of the grant; it rises with every grant of the lock."""
+
+    def to_wire(self) -> common_pb2.Fence:
+        """The message that is sent with a write."""
+        return common_pb2.Fence(lock=self.lock, token=self.token)
+
+
+AnyFence = Union[Fence, LockFence]
+"""What a write can carry."""
 
 
 @dataclass(frozen=True)

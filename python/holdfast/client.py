@@ -7,7 +7,7 @@ import queue
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast import changesources, cluster, lease, masters, state, transfer, watch
+from holdfast import changesources, cluster, lease, locks, masters, state, transfer, watch
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._flavour import (
@@ -15,6 +15,7 @@ from holdfast._flavour import (
     ClientFacade,
     Facade,
     LeaseFacade,
+    LockFacade,
     WatchFacade,
     documented,
 )
@@ -220,6 +221,37 @@ class LeaseHolder(LeaseFacade):
             self.close()
 
 
+class HeldLock(LockFacade):
+    """A lock that this program holds; see ``holdfast.locks.HeldLock``.
+
+    As a context manager, frees the lock at the end, unless it is already lost.
+    """
+
+    release = blocking(locks.HeldLock.release)
+
+    def __enter__(self) -> HeldLock:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self.is_live:
+            self.release()
+
+
+class Locks(Facade[locks.Locks]):
+    """Locks; see ``holdfast.locks.Locks``."""
+
+    get = blocking(locks.Locks.get)
+    list_locks = blocking(locks.Locks.list_locks)
+    release = blocking(locks.Locks.release)
+
+    def hold(
+        self, name: str, *, slots: locks.Slots = 1, ttl: float = 10.0, wait: float | None = None
+    ) -> HeldLock:
+        """See ``holdfast.locks.Locks.hold``."""
+        holding = self._core.hold(name, slots=slots, ttl=ttl, wait=wait)
+        return HeldLock(result_of(task.start(holding)))
+
+
 class Watch(WatchFacade):
     """A stream of changes, in order; see ``holdfast.watch.Watch``. Iterating waits for them."""
 
@@ -268,6 +300,11 @@ class Client(ClientFacade):
     def cluster(self) -> Cluster:
         """The cluster itself: status and members."""
         return Cluster(cluster.Cluster(self.context))
+
+    @property
+    def locks(self) -> Locks:
+        """Locks."""
+        return Locks(locks.Locks(self.context))
 
     @property
     def changesources(self) -> ChangeSources:

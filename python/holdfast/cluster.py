@@ -6,8 +6,7 @@ import enum
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from holdfast._engine import calls
-from holdfast._wire import cluster_pb2, common_pb2
+from holdfast._wire import calls, cluster_pb2, common_pb2
 from holdfast.errors import Header
 
 if TYPE_CHECKING:

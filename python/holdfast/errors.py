@@ -35,6 +35,7 @@ __all__ = [
     "LeaseHeld",
     "LeaseLost",
     "LimitReached",
+    "LockTaken",
     "NotApplied",
     "NotFound",
     "OtherCluster",
@@ -232,7 +233,7 @@ class LimitReached(Refused):
 
 
 class StaleFence(Refused):
-    """The claim in the fence of the write has ended."""
+    """The claim or the lock in the fence of the write has ended."""
 
 
 class CreationLost(Refused):
@@ -314,10 +315,19 @@ class LeaseHeld(Refused):
         self.args = (held_by, header)
 
 
+class LockTaken(Refused):
+    """The lock was not free within the time that the caller wanted to wait."""
+
+    def __init__(self, lock: str, header: Header | None = None) -> None:
+        super().__init__("LOCK_TAKEN", f"lock {lock!r} is held by others", {"lock": lock}, header)
+        self.args = (lock, header)
+
+
 _BY_REASON: dict[str, type[Refused]] = {
     "SESSION_EXPIRED": SessionExpired,
     "UNKNOWN_SESSION": SessionExpired,
     "STALE_FENCE": StaleFence,
+    "LOCK_LOST": StaleFence,
     "CREATION_LOST": CreationLost,
     "COMPACTED": Compacted,
     "LEASE_LOST": LeaseLost,

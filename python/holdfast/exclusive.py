@@ -19,10 +19,10 @@ import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Union
 
-from holdfast._engine import boottime, calls, task
+from holdfast._engine import boottime, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
-from holdfast._wire import state_pb2
+from holdfast._wire import calls, state_pb2
 from holdfast.errors import (
     Compacted,
     CreationLost,

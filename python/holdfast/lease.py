@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
     from holdfast._engine.context import Context
     from holdfast.instance import Instance
+    from holdfast.watch import Event, WatchFilter
 
 __all__ = ["LeaseHolder", "Loss"]
 
@@ -66,9 +67,10 @@ T = TypeVar("T")
 
 
 class LeaseHolder:
-    """A live lease of a master. A thread of this package renews it after every third of its ttl.
+    """A live lease, of a master or for a lock.
 
-    The operations are coroutines. A lease that is not closed is kept until the process ends.
+    A thread of this package renews it after every third of its ttl. The operations are coroutines.
+    A lease that is not closed is kept until the process ends.
     """
 
     def __init__(
@@ -78,7 +80,6 @@ class LeaseHolder:
         lease: Lease,
         grace: float,
         life: Life,
-        instance: Instance,
     ) -> None:
         self._context = context
         self.renewer = renewer
@@ -88,9 +89,9 @@ class LeaseHolder:
         self.grace = grace
         """0.0: none."""
         self.life = life
-        # Keeps the secret from others for as long as the lease is held: whoever shows it ends this
-        # lease at once, without our noticing before the next renewal.
-        self._instance = instance
+        self.instance: Instance | None = None
+        """The master's. Kept, and so kept from others, for as long as the lease is held: whoever
+        shows the secret ends this lease at once, without our noticing before the next renewal."""
         self._span = Span.FULL
         self._asked: task.Signal[bool] = task.Signal()
         self.renewals = Renewals()
@@ -114,12 +115,29 @@ class LeaseHolder:
             NotApplied: no lease was granted in time.
             OutcomeUnknown: a lease may have been granted; it then expires.
         """
+
+        def ask(context: Context) -> Coroutine[Any, Any, Lease]:
+            return Masters(context).open_lease(name, instance, ttl, grace=grace)
+
+        holder = await cls.open_with(context, ask, ttl, grace)
+        holder.instance = instance
+        return holder
+
+    @classmethod
+    async def open_with(
+        cls,
+        context: Context,
+        ask: Callable[[Context], Coroutine[Any, Any, Lease]],
+        ttl: float,
+        grace: float = 0.0,
+    ) -> LeaseHolder:
+        """As :meth:`open`, for whichever lease a call opens."""
         own = replace(context, engine=context.engine.with_own_session())
         deadline = context.deadline()
         doubt: OutcomeUnknown | None = None
         while True:
             try:
-                holder = await cls._try_to_open(context, own, deadline, name, instance, ttl, grace)
+                holder = await cls._try_to_open(context, own, deadline, ask, ttl, grace)
                 if holder is not None:
                     return holder
                 error: HoldfastError = OutcomeUnknown("a lease was granted too late to be useful")
@@ -141,8 +159,7 @@ class LeaseHolder:
         context: Context,
         own: Context,
         deadline: Deadline,
-        name: str,
-        instance: Instance,
+        ask: Callable[[Context], Coroutine[Any, Any, Lease]],
         ttl: float,
         grace: float,
     ) -> LeaseHolder | None:
@@ -151,12 +168,11 @@ class LeaseHolder:
         context, own = context.of(session.cluster), own.of(session.cluster)
         began = boottime.now()
         # An answer that takes longer is of no use.
-        masters = Masters(own.at_most(min(deadline.remaining(), max(ttl, _TTL_MIN))))
-        lease = await masters.open_lease(name, instance, ttl, grace=grace)
+        lease = await ask(own.at_most(min(deadline.remaining(), max(ttl, _TTL_MIN))))
         life = Life(began + counted(min(lease.ttl, ttl)))
         if life.loss() is not None:
             return None
-        holder = cls(context, own, lease, grace, life, instance)
+        holder = cls(context, own, lease, grace, life)
         holder._start(began)
         return holder
 
@@ -207,7 +223,7 @@ class LeaseHolder:
             LeaseLost: the lease is lost before or during the call.
         """
         sources = ChangeSources(self.context)
-        return await self._guard(sources.claim(self.lease.id, changesource_id))
+        return await self.guard(sources.claim(self.lease.id, changesource_id))
 
     async def await_claim(self, changesource_id: int) -> Fence:
         """Waits in line for a change source, first come, first served, and claims it.
@@ -222,8 +238,17 @@ class LeaseHolder:
             NotFound: the change source does not exist.
             LimitReached: the line is full, or the lease waits in too many lines.
         """
+
+        async def ask(context: Context) -> Fence | None:
+            asked = await ChangeSources(context).await_claim(self.lease.id, changesource_id)
+            return asked if isinstance(asked, Fence) else None
+
+        def is_grant(event: Event) -> bool:
+            master_id = self.lease.master_id
+            return isinstance(event, ChangeSourceChanged) and event.master_id == master_id
+
         try:
-            return await self._guard(self._stand_in_line(changesource_id))
+            return await self.stand_in_line(ChangeSourceFilter(changesource_id), is_grant, ask)
         except BaseException:
             self.leave_line(changesource_id)
             raise
@@ -239,7 +264,7 @@ class LeaseHolder:
         Raises:
             LeaseLost: the lease is lost before or during the call.
         """
-        return await self._guard(ChangeSources(self.context).release(fence))
+        return await self.guard(ChangeSources(self.context).release(fence))
 
     async def set_fenced(self, object_id: int, name: str, value: bytes, fence: Fence) -> Written:
         """Overwrites a value under a fence; see ``State.set``.
@@ -249,7 +274,7 @@ class LeaseHolder:
             LeaseLost: the lease is lost before or during the call.
         """
         state = State(self.context)
-        return await self._guard(state.set(object_id, name, value, fence=fence))
+        return await self.guard(state.set(object_id, name, value, fence=fence))
 
     async def close(self) -> int:
         """Ends the lease and releases all its claims at once; returns the number of claims.
@@ -354,48 +379,52 @@ class LeaseHolder:
         """How long the lease lives from a renewal of this kind, in seconds."""
         return self.lease.ttl if span == Span.FULL else self.grace
 
-    async def _stand_in_line(self, changesource_id: int) -> Fence:
-        """Waits for the grant, whatever the cluster is short of meanwhile.
+    async def stand_in_line(
+        self,
+        what: WatchFilter,
+        is_grant: Callable[[Event], bool],
+        ask: Callable[[Context], Coroutine[Any, Any, T | None]],
+    ) -> T:
+        """Waits for a grant, whatever the cluster is short of meanwhile.
 
-        Asking again keeps the place.
+        Args:
+            what: shows the grant.
+            is_grant: whether a change may be the grant to this lease.
+            ask: asks for it; None if the lease waits in line now. Asking again keeps the place.
         """
-        while True:
-            try:
-                return await self._await_grant(changesource_id)
-            except (Unavailable, NotApplied, OutcomeUnknown, SessionExpired) as error:
-                log.debug("waiting in line again for change source %d: %s", changesource_id, error)
-            await task.sleep(pause(self.lease.ttl))
 
-    async def _await_grant(self, changesource_id: int) -> Fence:
+        async def stand() -> T:
+            while True:
+                try:
+                    return await self._await_grant(what, is_grant, ask)
+                except (Unavailable, NotApplied, OutcomeUnknown, SessionExpired) as error:
+                    log.debug("lease %d waits in line again: %s", self.lease.id, error)
+                await task.sleep(pause(self.lease.ttl))
+
+        return await self.guard(stand())
+
+    async def _await_grant(
+        self,
+        what: WatchFilter,
+        is_grant: Callable[[Event], bool],
+        ask: Callable[[Context], Coroutine[Any, Any, T | None]],
+    ) -> T:
         """Waits for the grant while the cluster answers.
 
-        It is seen as a change, which is pushed; the claim itself then gives the token.
+        It is seen as a change, which is pushed; asking again then gives the token.
         """
         while True:
             # Before asking, so that no grant is missed; and anew if too much was missed.
-            watch = await Watch.open(self.context, [ChangeSourceFilter(changesource_id)], None)
+            watch = await Watch.open(self.context, [what], None)
             try:
                 while True:
-                    sources = ChangeSources(self.context)
-                    asked = await sources.await_claim(self.lease.id, changesource_id)
-                    if isinstance(asked, Fence):
-                        return asked
-                    if not await self._is_granted(watch):
+                    granted = await ask(self.context)
+                    if granted is not None:
+                        return granted
+                    if not await _shows(watch, is_grant):
                         break
             finally:
                 watch.close()
-
-    async def _is_granted(self, watch: Watch) -> bool:
-        """Waits for a grant to this master; false if the watch can show nothing any more."""
-        while True:
-            try:
-                event = (await watch.next()).event
-            except Unavailable:
-                continue  # It goes on as soon as there is a node; the lease says for how long.
-            except Compacted:
-                return False
-            if isinstance(event, ChangeSourceChanged) and event.master_id == self.lease.master_id:
-                return True
 
     async def _leave_line(self, changesource_id: int) -> None:
         sources = ChangeSources(self.context)
@@ -409,7 +438,7 @@ class LeaseHolder:
         except HoldfastError as error:
             log.debug("still waiting in line for change source %d: %s", changesource_id, error)
 
-    async def _guard(self, call: Coroutine[Any, Any, T]) -> T:
+    async def guard(self, call: Coroutine[Any, Any, T]) -> T:
         """Makes a call that is of use only while the lease lives."""
         if not self.is_live:
             call.close()
@@ -434,3 +463,16 @@ class LeaseHolder:
         message = f"lease {self.lease.id} is lost; open a new one"
         fields = {"lease": str(self.lease.id)}
         return LeaseLost("LEASE_LOST", message, fields, applied=applied)
+
+
+async def _shows(watch: Watch, is_grant: Callable[[Event], bool]) -> bool:
+    """Waits until a watch shows a grant; false if it can show nothing any more."""
+    while True:
+        try:
+            event = (await watch.next()).event
+        except Unavailable:
+            continue  # It goes on as soon as there is a node; the lease says for how long.
+        except Compacted:
+            return False
+        if is_grant(event):
+            return True

@@ -9,8 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from holdfast._engine import calls
-from holdfast._wire import masters_pb2
+from holdfast._wire import calls, masters_pb2
 from holdfast.errors import Header, HeldBy, LeaseHeld, OutcomeUnknown
 
 if TYPE_CHECKING:
@@ -47,7 +46,7 @@ class Lease:
     id: int
     """A revision, so it rises with every lease and is never reused."""
     master_id: int
-    """The master that it makes active."""
+    """The master that it makes active; 0 for a lease of locks."""
     ttl: float
     """How long it lasts after each renewal, in seconds."""
 

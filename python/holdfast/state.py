@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from holdfast import exclusive, transfer
-from holdfast._engine import calls, task
-from holdfast._wire import common_pb2, state_pb2
+from holdfast._engine import task
+from holdfast._wire import calls, common_pb2, state_pb2
 from holdfast.errors import BadRequest, NotApplied, NotFound
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from typing import Callable
 
     from holdfast._engine.context import Context
-    from holdfast.changesources import Fence
+    from holdfast.changesources import AnyFence
     from holdfast.exclusive import Creator
     from holdfast.transfer import Export, Row
 
@@ -181,7 +181,7 @@ class State:
         value: bytes,
         *,
         if_revision: int | None = None,
-        fence: Fence | None = None,
+        fence: AnyFence | None = None,
     ) -> Written:
         """Overwrites a value, unless a concurrent write of another session was applied first.
 
@@ -193,7 +193,7 @@ class State:
             value: at most 1 MiB.
             if_revision: write only if the key has this ``mod_revision``; 0 means that the key must
                 not exist.
-            fence: write only while this claim is held.
+            fence: write only while this claim, or this lock, is held.
 
         Raises:
             NotFound: the object does not exist.
@@ -215,7 +215,7 @@ class State:
         return Written(done.written, other, done.mod_revision, done.header.revision)
 
     async def create(
-        self, object_id: int, name: str, value: bytes, *, fence: Fence | None = None
+        self, object_id: int, name: str, value: bytes, *, fence: AnyFence | None = None
     ) -> Created:
         """Writes a value only if the key has none, and returns the current value.
 
@@ -227,7 +227,7 @@ class State:
         return await self.create_under(object_id, name, value, fence=fence, token=None)
 
     async def create_under(
-        self, object_id: int, name: str, value: bytes, *, fence: Fence | None, token: int | None
+        self, object_id: int, name: str, value: bytes, *, fence: AnyFence | None, token: int | None
     ) -> Created:
         """As :meth:`create`; with a token only while it has the right to create.
 
@@ -338,7 +338,7 @@ class State:
             nth += 1
 
     async def add(
-        self, object_id: int, name: str, number: int = 1, *, fence: Fence | None = None
+        self, object_id: int, name: str, number: int = 1, *, fence: AnyFence | None = None
     ) -> int:
         """Adds to a whole number, and returns the sum; a key without a value counts as 0.
 
@@ -359,7 +359,7 @@ class State:
         return (await self._edit(object_id, name, fence, add=number)).sum
 
     async def append(
-        self, object_id: int, name: str, value: bytes, *, fence: Fence | None = None
+        self, object_id: int, name: str, value: bytes, *, fence: AnyFence | None = None
     ) -> int:
         """Appends to a value, and returns how long it is now, in bytes.
 
@@ -375,7 +375,7 @@ class State:
         _check_size(value)
         return (await self._edit(object_id, name, fence, append=value)).length
 
-    async def delete(self, object_id: int, name: str, *, fence: Fence | None = None) -> bool:
+    async def delete(self, object_id: int, name: str, *, fence: AnyFence | None = None) -> bool:
         """Deletes a value; returns whether it existed.
 
         Raises:
@@ -464,7 +464,7 @@ class State:
         self,
         object_id: int,
         name: str,
-        fence: Fence | None,
+        fence: AnyFence | None,
         *,
         add: int | None = None,
         append: bytes | None = None,

@@ -9,9 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Union
 
-from holdfast._engine import calls
 from holdfast._engine.task import wait
-from holdfast._wire import state_pb2
+from holdfast._wire import calls, state_pb2
 from holdfast.errors import Header
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
 from twisted.internet.defer import Deferred, maybeDeferred
 
-from holdfast import changesources, cluster, lease, masters, state, watch
+from holdfast import changesources, cluster, lease, locks, masters, state, watch
 from holdfast._engine import task
 from holdfast._engine.task import wait
-from holdfast._flavour import ClientFacade, Facade, LeaseFacade, WatchFacade, documented
+from holdfast._flavour import ClientFacade, Facade, LeaseFacade, LockFacade, WatchFacade, documented
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -204,6 +204,38 @@ class LeaseHolder(LeaseFacade):
         return deferred_of(task.start(self._core.lost()))
 
 
+class HeldLock(LockFacade):
+    """A lock that this program holds; see ``holdfast.locks.HeldLock``.
+
+    With ``async with``, frees the lock at the end, unless it is already lost.
+    """
+
+    release = deferred(locks.HeldLock.release)
+
+    async def __aenter__(self) -> HeldLock:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self.is_live:
+            await self.release()
+
+
+class Locks(Facade[locks.Locks]):
+    """Locks; see ``holdfast.locks.Locks``."""
+
+    get = deferred(locks.Locks.get)
+    list_locks = deferred(locks.Locks.list_locks)
+    release = deferred(locks.Locks.release)
+
+    def hold(
+        self, name: str, *, slots: locks.Slots = 1, ttl: float = 10.0, wait: float | None = None
+    ) -> Deferred[HeldLock]:
+        """See ``holdfast.locks.Locks.hold``."""
+        holding = self._core.hold(name, slots=slots, ttl=ttl, wait=wait)
+        held = deferred_of(task.start(holding), locks.HeldLock.give_up)
+        return held.addCallback(HeldLock)
+
+
 class Watch(WatchFacade):
     """A stream of changes, in order; see ``holdfast.watch.Watch``."""
 
@@ -230,6 +262,11 @@ class Client(ClientFacade):
     def cluster(self) -> Cluster:
         """The cluster itself: status and members."""
         return Cluster(cluster.Cluster(self.context))
+
+    @property
+    def locks(self) -> Locks:
+        """Locks."""
+        return Locks(locks.Locks(self.context))
 
     @property
     def changesources(self) -> ChangeSources:

@@ -22,13 +22,13 @@ from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Union
 
-from holdfast._engine import answer, calls, rpc, task
+from holdfast._engine import answer, rpc, task
 from holdfast._engine.answer import Answer, Fate
 from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.pool import ForeignClusterError
 from holdfast._engine.stream import Stream
 from holdfast._engine.task import wait
-from holdfast._wire import watch_pb2
+from holdfast._wire import calls, watch_pb2
 from holdfast.errors import Attempt, Compacted, Header, HoldfastError, Refused, Unavailable
 
 if TYPE_CHECKING:
@@ -91,8 +91,15 @@ class VariableFilter:
     key_prefix: bytes = b""
 
 
+@dataclass(frozen=True)
+class LockFilter:
+    """One lock, or all of them. Changes of locks are reported only with this filter."""
+
+    name: str | None = None
+
+
 WatchFilter = Union[
-    StateFilter, MasterFilter, ChangeSourceFilter, StoredObjectFilter, VariableFilter
+    StateFilter, MasterFilter, ChangeSourceFilter, StoredObjectFilter, VariableFilter, LockFilter
 ]
 
 
@@ -182,6 +189,19 @@ class VariableChanged:
     """The number of writes since it was created; None if it was deleted."""
 
 
+@dataclass(frozen=True)
+class LockChanged:
+    """A slot of a lock was granted or released."""
+
+    name: str
+    slot: int
+    """From 0 on."""
+    lease_id: int | None
+    """The lease that holds it; None if it is free."""
+    token: int | None
+    """The token of the grant; None if it is free."""
+
+
 Event = Union[
     ObjectCreated,
     StatePut,
@@ -191,6 +211,7 @@ Event = Union[
     ChangeSourceChanged,
     StoredObjectChanged,
     VariableChanged,
+    LockChanged,
 ]
 
 
@@ -453,6 +474,8 @@ def _filter(one: WatchFilter) -> watch_pb2.WatchFilter:
     if isinstance(one, StoredObjectFilter):
         stored = watch_pb2.StoredObjectFilter(object_id=one.object_id or 0)
         return watch_pb2.WatchFilter(stored_objects=stored)
+    if isinstance(one, LockFilter):
+        return watch_pb2.WatchFilter(locks=watch_pb2.LockFilter(name=one.name or ""))
     variables = watch_pb2.VariableFilter(key_prefix=one.key_prefix)
     return watch_pb2.WatchFilter(variables=variables)
 
@@ -509,6 +532,11 @@ def _variable_changed(event: watch_pb2.WatchEvent) -> Event:
     return VariableChanged(event.variable_changed.key, event.variable_changed.version or None)
 
 
+def _lock_changed(event: watch_pb2.WatchEvent) -> Event:
+    lock = event.lock_changed
+    return LockChanged(lock.name, lock.slot, lock.lease_id or None, lock.token or None)
+
+
 _EVENTS = {
     "object_created": _object_created,
     "state_put": _state_put,
@@ -518,4 +546,5 @@ _EVENTS = {
     "changesource_changed": _changesource_changed,
     "stored_object_changed": _stored_object_changed,
     "variable_changed": _variable_changed,
+    "lock_changed": _lock_changed,
 }

@@ -7,6 +7,7 @@
 mod bench;
 mod early;
 mod local;
+mod lock;
 mod nouns;
 mod object;
 mod serve;
@@ -25,6 +26,7 @@ pub(crate) use early::{command, in_order, matches, parse};
 pub(crate) use local::{
     DemoArgs, DownArgs, LocalArgs, LocalVerb, LogsArgs, NetworkArgs, StandInArgs, UpArgs,
 };
+pub(crate) use lock::{GuardArgs, GuardedArgs, LockArgs, LockVerb};
 pub(crate) use nouns::{
     ChangesourceArgs, ChangesourceVerb, CodecName, ExclusiveArgs, GroupVerb, MasterArgs,
     MasterVerb, MembersArgs, MembersVerb, StateArgs, StateVerb, StatusArgs, StmArgs, StmVerb,
@@ -78,6 +80,8 @@ pub(crate) enum Command {
     State(StateArgs),
     /// List, claim, release and move change sources
     Changesource(ChangesourceArgs),
+    /// Run a command while a lock is held; list and release locks
+    Lock(LockArgs),
     /// List, show and expire masters
     Master(MasterArgs),
     /// Read and write versioned variables in transactions
@@ -104,6 +108,12 @@ pub(crate) enum Command {
     /// A master for fail-over demonstrations: claims, says so, and holds on until it is killed
     #[command(name = "__master", hide = true)]
     StandIn(StandInArgs),
+    /// Runs the command of a lock, and ends it in time
+    #[command(name = "__guard", hide = true)]
+    Guard(GuardArgs),
+    /// Becomes the command of a lock, which ends with its guard
+    #[command(name = "__guarded", hide = true)]
+    Guarded(GuardedArgs),
     /// What the nodes of a local cluster reach each other through
     #[command(name = "__network", hide = true)]
     Network(NetworkArgs),

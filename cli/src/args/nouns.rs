@@ -111,6 +111,9 @@ pub(crate) enum StateVerb {
         /// Write only while this claim of a change source is valid
         #[arg(long, value_name = "CHANGESOURCE:FENCE")]
         fence: Option<FenceRef>,
+        /// Write only while this lock is held
+        #[arg(long, value_name = "LOCK:FENCE", conflicts_with_all = ["fence", "if_revision"])]
+        lock: Option<FenceRef>,
         /// Store any bytes, without a check for JSON
         #[arg(long)]
         raw: bool,

@@ -8,6 +8,7 @@ pub(crate) mod form;
 mod group;
 mod hand_over;
 pub(crate) mod help;
+pub(crate) mod lock;
 pub(crate) mod master;
 pub(crate) mod members;
 pub(crate) mod object;

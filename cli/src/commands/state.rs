@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use holdfast_client::{Created, Fence, State, Written};
+use holdfast_client::{AnyFence, Created, Fence, LockFence, State, Written};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
@@ -36,12 +36,15 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
         StateVerb::Get { object, key, local } => {
             get(&connection.reading(*local), object, key, output).await
         }
-        StateVerb::Set { object, key, value, if_revision, fence, raw } => {
+        StateVerb::Set { object, key, value, if_revision, fence, lock, raw } => {
             let value = read_value(value, *raw)?;
-            let how = match (if_revision, fence) {
-                (Some(revision), _) => How::If(*revision),
-                (None, Some(fence)) => How::Fenced(fence),
-                (None, None) => How::Plainly,
+            let how = match (if_revision, fence, lock) {
+                (Some(revision), ..) => How::If(*revision),
+                (None, Some(claim), _) => How::Fenced(fenced(connection, claim).await?.into()),
+                (None, None, Some(lock)) => {
+                    How::Fenced(LockFence { lock: lock.name.clone(), token: lock.token }.into())
+                }
+                (None, None, None) => How::Plainly,
             };
             set(connection, object, key, value, how, output).await
         }
@@ -112,10 +115,10 @@ async fn get(
 }
 
 /// Under which condition a value is overwritten.
-enum How<'a> {
+enum How {
     Plainly,
     If(u64),
-    Fenced(&'a FenceRef),
+    Fenced(AnyFence),
 }
 
 async fn set(
@@ -123,21 +126,15 @@ async fn set(
     object: &ObjectName,
     key: &str,
     value: Vec<u8>,
-    how: How<'_>,
+    how: How,
     output: Output,
 ) -> Outcome<Exit> {
     let state = connection.client.state();
-    let fence = match how {
-        How::Plainly | How::If(_) => None,
-        How::Fenced(fence) => Some(fenced(connection, fence).await?),
-    };
     let id = connection.call(state.get_object_id(&object.name, &object.class)).await?;
-    let written = match (&how, fence) {
-        (_, Some(fence)) => connection.call(state.set_fenced(id, key, value, fence)).await?,
-        (How::If(revision), None) => {
-            connection.call(state.set_if(id, key, value, *revision)).await?
-        }
-        (How::Plainly | How::Fenced(_), None) => connection.call(state.set(id, key, value)).await?,
+    let written = match how {
+        How::Plainly => connection.call(state.set(id, key, value)).await?,
+        How::If(revision) => connection.call(state.set_if(id, key, value, revision)).await?,
+        How::Fenced(fence) => connection.call(state.set_fenced(id, key, value, fence)).await?,
     };
     output.answer(&set_text(&written), || {
         json!({
@@ -162,7 +159,7 @@ fn set_text(written: &Written) -> String {
 }
 
 async fn fenced(connection: &Connection, fence: &FenceRef) -> Outcome<Fence> {
-    let source = changesource::find(connection, &fence.changesource).await?;
+    let source = changesource::find(connection, &fence.name).await?;
     Ok(Fence { change_source: source.id, token: fence.token })
 }
 

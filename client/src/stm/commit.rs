@@ -19,6 +19,7 @@ use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::grouped::grouped;
+use crate::locks::{AnyFence, LockFence};
 use crate::pending::{Pending, Sent};
 
 /// Most variables that one commit compares and writes.
@@ -103,7 +104,7 @@ impl Plan {
         check("TRANSACTION_TOO_LARGE", what, "bytes", bytes, TRANSACTION_BYTES_MAX)
     }
 
-    fn to_wire(&self, namespace: &str) -> proto::CommitRequest {
+    fn to_wire(&self, namespace: &str, fence: Option<&LockFence>) -> proto::CommitRequest {
         let comparisons = self.comparisons.iter().map(|(key, expected)| proto::Comparison {
             key: key.as_bytes().to_vec(),
             version: expected.version,
@@ -120,6 +121,7 @@ impl Plan {
             namespace: namespace.to_owned(),
             comparisons: comparisons.collect(),
             writes: writes.collect(),
+            fence: fence.cloned().map(|fence| AnyFence::from(fence).0),
         }
     }
 
@@ -157,6 +159,7 @@ pub struct Commit {
     client: Client,
     budget: Duration,
     plan: Plan,
+    fence: Option<LockFence>,
     /// While it may be applied.
     pending: Option<Pending<proto::CommitRequest>>,
     /// The revision, once it has been applied.
@@ -224,8 +227,13 @@ impl fmt::Display for Conflict {
 }
 
 impl Commit {
-    pub(super) fn new(client: Client, budget: Duration, plan: Plan) -> Commit {
-        Commit { client, budget, plan, pending: None, applied: None }
+    pub(super) fn new(
+        client: Client,
+        budget: Duration,
+        plan: Plan,
+        fence: Option<LockFence>,
+    ) -> Commit {
+        Commit { client, budget, plan, fence, pending: None, applied: None }
     }
 
     /// The comparisons and writes.
@@ -253,7 +261,7 @@ impl Commit {
             Some(pending) => pending,
             pending @ None => {
                 self.plan.check().map_err(CommitError::Refused)?;
-                let request = self.plan.to_wire(self.client.namespace());
+                let request = self.plan.to_wire(self.client.namespace(), self.fence.as_ref());
                 let begun = Pending::begin(&self.client, request, budget).await;
                 pending.insert(begun.map_err(not_applied)?)
             }

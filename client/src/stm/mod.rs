@@ -75,6 +75,7 @@ pub use value::{Codec, CodecError, Content, Snapshot, Variable};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::locks::LockFence;
 
 /// How long a commit may take before it is given up, if it is certain that it was not applied.
 const BUDGET: Duration = Duration::from_millis(250);
@@ -85,11 +86,13 @@ pub struct Store {
     client: Client,
     budget: Duration,
     writes: Writes,
+    /// The lock that every commit depends on.
+    fence: Option<LockFence>,
 }
 
 impl Store {
     pub(crate) fn new(client: Client) -> Store {
-        Store { client, budget: BUDGET, writes: Writes::All }
+        Store { client, budget: BUDGET, writes: Writes::All, fence: None }
     }
 
     /// Returns the same store with another retry budget, 250 ms by default. A commit that was definitely
@@ -106,6 +109,13 @@ impl Store {
     #[must_use]
     pub fn with_writes(&self, writes: Writes) -> Store {
         Store { writes, ..self.clone() }
+    }
+
+    /// Returns the same store for the holder of a lock: a commit is refused as `LOCK_LOST` if it no longer holds
+    /// the lock when the commit is applied.
+    #[must_use]
+    pub fn with_fence(&self, fence: LockFence) -> Store {
+        Store { fence: Some(fence), ..self.clone() }
     }
 
     /// Reads a variable and returns a local copy. A variable that does not exist has version 0 and no
@@ -176,7 +186,7 @@ impl Store {
     /// Prepares a commit from a plan. Nothing is sent before [`Commit::commit`].
     #[must_use]
     pub fn prepare(&self, plan: Plan) -> Commit {
-        Commit::new(self.client.clone(), self.budget, plan)
+        Commit::new(self.client.clone(), self.budget, plan, self.fence.clone())
     }
 
     /// Deletes a variable, whatever its value; returns whether it existed.

@@ -12,3 +12,4 @@ mod pipeline;
 mod sessions;
 mod shelf;
 mod uploads;
+mod vectors;

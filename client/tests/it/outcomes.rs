@@ -1,4 +1,4 @@
-//! The three outcomes of a write: applied, definitely not applied, unknown.
+//! The three outcomes of a write: applied, definitely not applied, unknown. `vectors.rs` has more cases.
 
 use std::time::Duration;
 
@@ -14,21 +14,6 @@ fn nth_copy(node: &Node, nth: usize, mut action: impl FnMut() -> Action + Send +
         ("set_state", earlier) if earlier == nth => action(),
         _ => Action::Default,
     });
-}
-
-// G5
-#[tokio::test]
-async fn broken_connection_resends_the_same_seq() -> Result<(), Error> {
-    let node = Node::start(1).await;
-    nth_copy(&node, 0, || Action::Cut);
-    let client = client(&[&node]);
-    assert!(in_time(client.state().set(1, "key", "value")).await?.written);
-    let seen = node.seen("set_state");
-    assert_eq!(seen.len(), 2);
-    assert_eq!(seen[0].context.map(|c| (c.session_id, c.seq)), Some((100, 1)));
-    assert_eq!(seen[1].context.map(|c| (c.session_id, c.seq)), Some((100, 1)));
-    assert!(!seen[0].is_resent() && seen[1].is_resent());
-    Ok(())
 }
 
 // G5
@@ -81,33 +66,6 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
     assert!(seen[1..].iter().all(|copy| copy.is_resent()));
 }
 
-// G5
-#[tokio::test]
-async fn one_lost_copy_among_definite_answers_is_unknown() {
-    let node = Node::start(1).await;
-    let no_leader = node.no_leader();
-    node.script(move |seen| match (seen.call, seen.earlier) {
-        ("set_state", 0) => Action::Cut,
-        ("set_state", _) => Action::fail(no_leader.clone()),
-        _ => Action::Default,
-    });
-    let client = client(&[&node]).with_timeout(SHORT);
-    let error = in_time(client.state().set(1, "key", "value")).await.expect_err("no leader");
-    assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
-}
-
-// G5
-#[tokio::test]
-async fn node_that_does_not_know_is_asked_again() -> Result<(), Error> {
-    let node = Node::start(1).await;
-    let unknown = node.status(Code::Unknown, "OUTCOME_UNKNOWN", "unknown");
-    nth_copy(&node, 0, move || Action::fail(unknown.clone()));
-    let client = client(&[&node]);
-    assert!(in_time(client.state().set(1, "key", "value")).await?.written);
-    assert!(node.seen("set_state")[1].is_resent());
-    Ok(())
-}
-
 // G5: a status that is not Holdfast's own says nothing, whatever its code.
 #[tokio::test]
 async fn foreign_status_is_not_a_definite_answer() {
@@ -150,40 +108,6 @@ async fn refusal_says_why() {
         Some(crate::fake::CLUSTER)
     );
     assert_eq!(node.seen("set_state").len(), 1);
-}
-
-// G5, S3: a resent copy goes through the log, so its refusal is the outcome of the seq.
-#[tokio::test]
-async fn refusal_of_a_resent_copy_settles_a_lost_one() {
-    let node = Node::start(1).await;
-    let refusal = node.status(Code::FailedPrecondition, "STALE_FENCE", "no");
-    node.script(move |seen| match (seen.call, seen.earlier) {
-        ("set_state", 0) => Action::Cut,
-        ("set_state", _) => Action::fail(refusal.clone()),
-        _ => Action::Default,
-    });
-    let client = client(&[&node]);
-    let error = in_time(client.state().set(1, "key", "value")).await.expect_err("refused");
-    assert_eq!(error.reason(), Some("STALE_FENCE"));
-    assert_eq!(node.seen("set_state").len(), 2);
-}
-
-// G5: a quota that refuses the second copy says nothing about the first.
-#[tokio::test]
-async fn refusal_of_one_copy_does_not_settle_a_lost_one() {
-    let node = Node::start(1).await;
-    let refusal = node.status(Code::ResourceExhausted, "QUOTA", "no");
-    node.script(move |seen| match (seen.call, seen.earlier) {
-        ("set_state", 0) => Action::Cut,
-        ("set_state", _) => Action::fail(refusal.clone()),
-        _ => Action::Default,
-    });
-    let client = client(&[&node]).with_timeout(SHORT);
-    let error = in_time(client.state().set(1, "key", "value")).await.expect_err("refused");
-    assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
-    // Without a lost copy the refusal stands.
-    let error = in_time(client.state().set(1, "key", "value")).await.expect_err("refused");
-    assert_eq!(error.reason(), Some("QUOTA"));
 }
 
 // G5: the copy in the air may have been applied.
@@ -274,23 +198,6 @@ async fn expired_session_is_reported_and_the_write_not_moved() -> Result<(), Err
     let texts: Vec<_> = seen.iter().map(|copy| copy.text.as_str()).collect();
     assert_eq!(texts, ["first", "second"]);
     assert_eq!(seen[1].context.map(|c| (c.session_id, c.seq)), Some((101, 1)));
-    Ok(())
-}
-
-// G4
-#[tokio::test]
-async fn session_that_expired_after_a_lost_copy_leaves_it_unknown() -> Result<(), Error> {
-    let node = Node::start(1).await;
-    let refusal = node.status(Code::FailedPrecondition, "SESSION_EXPIRED", "no");
-    node.script(move |seen| match (seen.call, seen.earlier) {
-        ("set_state", 0) => Action::Cut,
-        ("set_state", 1) => Action::fail(refusal.clone()),
-        _ => Action::Default,
-    });
-    let client = client(&[&node]);
-    let error = in_time(client.state().set(1, "key", "first")).await.expect_err("expired");
-    assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
-    assert_eq!(node.seen("set_state").len(), 2, "asking on would be of no use");
     Ok(())
 }
 

@@ -120,6 +120,17 @@ pub struct LeadSeen {
     pub node: u64,
 }
 
+/// When a node was seen to lead a term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Led {
+    /// The first time.
+    pub first: Duration,
+    /// The last time.
+    pub last: Duration,
+    /// The first time at which it was ready: from then on the cluster clock runs.
+    pub ready: Option<Duration>,
+}
+
 /// How a run ended, once all faults were over.
 #[derive(Clone, Debug, Default)]
 pub struct Ended {
@@ -156,8 +167,8 @@ pub struct History {
     pub pairs: Vec<Pairs>,
     /// All watches.
     pub segments: Vec<Segment>,
-    /// Each node and term of which the node was seen to lead, with the first and last time.
-    pub leads: BTreeMap<LeadSeen, (Duration, Duration)>,
+    /// Each node and term of which the node was seen to lead.
+    pub leads: BTreeMap<LeadSeen, Led>,
     /// What was applied although too few voters had it on disk.
     pub too_few_copies: BTreeSet<String>,
     /// How it ended.

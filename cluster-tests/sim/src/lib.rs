@@ -26,7 +26,7 @@ mod run;
 pub mod scale;
 mod story;
 
-pub use history::{Answer, Call, Ended, History, LeadSeen, Read, Segment};
+pub use history::{Answer, Call, Ended, History, LeadSeen, Led, Read, Segment};
 pub use holdfast_node::sim::Plant;
 pub use invariants::{Invariant, Violation};
 pub use plan::{MOVING, Plan};

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_machine::{Command, Reply, changesources, state, stm};
-use holdfast_node::sim::{self, World, plant};
+use holdfast_machine::{Command, Reply, changesources, stm, values};
+use holdfast_node::sim::{self, Lead, World, plant};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::clients::{self, Client, NAMESPACE, Shared, transactions};
-use crate::history::{History, LeadSeen, Recorder};
+use crate::history::{History, LeadSeen, Led, Recorder};
 use crate::{Plan, Violation, invariants, nemesis};
 
 /// How many change sources there are; all but the first share a group.
@@ -189,13 +189,13 @@ async fn set_up(
     random: &mut SmallRng,
 ) -> Result<Shared, String> {
     let mut client = Client::new(0, &shared, random);
-    let command = state::Command::GetObjectId {
+    let command = values::Command::GetObjectId {
         namespace: NAMESPACE.to_owned(),
         name: "simulated".to_owned(),
         class_name: "Test".to_owned(),
     };
     shared.object = match client.write(Command::State(command)).await {
-        Some(Ok(Reply::State(state::Reply::ObjectId(id)))) => id,
+        Some(Ok(Reply::State(values::Reply::ObjectId(id)))) => id,
         other => return Err(format!("no object: {other:?}")),
     };
     for number in 0..SOURCES {
@@ -234,8 +234,12 @@ async fn look_who_leads(shared: Shared) {
         for node in shared.world.ids() {
             if let Some(term) = shared.world.led_term(node) {
                 let (seen, now) = (LeadSeen { term, node }, sim::now());
+                let is_ready = shared.world.lead(node) == Some(Lead { term, leader: Some(node) });
                 let mut history = shared.recorder.lock();
-                history.leads.entry(seen).or_insert((now, now)).1 = now;
+                let new = Led { first: now, last: now, ready: None };
+                let led = history.leads.entry(seen).or_insert(new);
+                led.last = now;
+                led.ready = led.ready.or(is_ready.then_some(now));
             }
             if let Some(found) = shared.world.too_few_copies(node) {
                 shared.recorder.lock().too_few_copies.insert(found);
@@ -255,7 +259,7 @@ async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(
     let healed = sim::now();
     shared.recorder.lock().ended.healed = healed;
     let mut client = Client::new(usize::MAX, shared, random);
-    let command = state::Command::Set {
+    let command = values::Command::Set {
         namespace: NAMESPACE.to_owned(),
         object: shared.object,
         name: "last".to_owned(),

@@ -104,7 +104,7 @@ fn nothing_is_violated(name: &str, seeds: Range<u64>) {
     );
 }
 
-// G1 G2 G4 G5 G8 S3 S4 S5 S8 M3 M4 M5 C4 C5 C6 C7 P1 P2 P3 T1 T2 W1 N5
+// G1 G2 G4 G5 G8 S3 S4 S5 S8 M3 M4 M5 C4 C5 C6 C7 L1 L2 P1 P2 P3 T1 T2 W1 N5
 #[test]
 fn nothing_is_violated_in_any_seed() {
     let seeds = match wanted_seed() {
@@ -134,7 +134,7 @@ fn same_seed_gives_the_same_run() {
 }
 
 /// Each defect with the invariant that must find it.
-const PLANTED: [(Plant, &str); 14] = [
+const PLANTED: [(Plant, &str); 16] = [
     // The others know what a node has forgotten, and it stops.
     (Plant::AcknowledgeBeforeSync, "nodes_stay_up"),
     (Plant::ReadWithoutQuorum, "reads_are_fresh"),
@@ -148,6 +148,8 @@ const PLANTED: [(Plant, &str); 14] = [
     (Plant::ReleaseUnchecked, "exclusive_claims"),
     (Plant::StagedIsSeen, "stored_objects_are_whole"),
     (Plant::OnlyFirstCompared, "transactions_are_isolated"),
+    (Plant::OneSlotMore, "locks_have_their_slots"),
+    (Plant::LockNotChecked, "locks_have_their_slots"),
     (Plant::TargetNotChecked, "committed_by_a_majority"),
     // What is lost is missed long before the end, which few runs come to.
     (Plant::ForgetfulGoesOn, "reads_are_fresh"),

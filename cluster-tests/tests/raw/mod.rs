@@ -236,7 +236,7 @@ impl Raw {
         writes: Vec<v1::VariableWrite>,
     ) -> Answer<v1::CommitResponse> {
         let namespace = self.namespace.clone();
-        let request = v1::CommitRequest { context, namespace, comparisons, writes };
+        let request = v1::CommitRequest { context, namespace, comparisons, writes, fence: None };
         Ok(self.stm.commit(request).await?.into_inner())
     }
 

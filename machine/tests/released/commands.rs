@@ -3,7 +3,8 @@
 use holdfast_machine::changesources::{self, Fence};
 use holdfast_machine::objects::{self, Body, Record, Small, Staged};
 use holdfast_machine::{
-    Bytes, Command, Edit, Hash, creators, import, level, masters, sessions, state, stm,
+    Bytes, Command, Edit, Hash, creators, fenced, import, level, locks, masters, sessions, stm,
+    values,
 };
 
 pub(crate) type Frozen = Vec<(Command, &'static str)>;
@@ -20,6 +21,8 @@ pub(crate) fn all() -> Frozen {
         objects(),
         stm(),
         level(),
+        locks(),
+        fenced(),
     ]
     .concat()
 }
@@ -43,7 +46,7 @@ fn sessions() -> Frozen {
 }
 
 fn state() -> Frozen {
-    use state::Command as C;
+    use values::Command as C;
     let (object, name) = (7, || "k".to_owned());
     let fence = Some(Fence { changesource: 2, token: 5 });
     let set = |if_revision, fence, noted_revision| C::Set {
@@ -200,4 +203,35 @@ fn stm() -> Frozen {
 fn level() -> Frozen {
     let raise = level::Command::Raise { level: 2, sessions_from: 1 << 40 };
     vec![(Command::Level(raise), "080002fd0000000000010000")]
+}
+
+/// Since feature level 3.
+fn locks() -> Frozen {
+    use locks::{Command as C, Slots};
+    let (name, lease) = ("l".to_owned(), 300);
+    let acquire = |slots, waits| {
+        let (namespace, name) = (ns(), name.clone());
+        C::Acquire { namespace, name, slots, lease, waits }
+    };
+    let all = vec![
+        (C::OpenLease { namespace: ns(), ttl_ms: 500, grace_ms: 500 }, "0900016efbf401fbf401"),
+        (acquire(Slots::Count(2), true), "0901016e016c0002fb2c0101"),
+        (acquire(Slots::Named(vec!["a".to_owned()]), false), "0901016e016c01010161fb2c0100"),
+        (C::Release { namespace: ns(), name: name.clone(), token: 300 }, "0902016e016cfb2c01"),
+        (C::StopWaiting { namespace: ns(), name: name.clone(), lease }, "0903016e016cfb2c01"),
+    ];
+    all.into_iter().map(|(command, bytes)| (Command::Locks(command), bytes)).collect()
+}
+
+/// Since feature level 3.
+fn fenced() -> Frozen {
+    use fenced::Write;
+    let delete =
+        values::Command::Delete { namespace: ns(), object: 6, name: "k".to_owned(), fence: None };
+    let nothing = stm::Command { namespace: ns(), comparisons: vec![], writes: vec![] };
+    let under = |write| fenced::Command { lock: "l".to_owned(), token: 300, write };
+    vec![
+        (Command::Fenced(under(Write::State(delete))), "0a016cfb2c010003016e0c016b00"),
+        (Command::Fenced(under(Write::Stm(nothing))), "0a016cfb2c0101016e0000"),
+    ]
 }

@@ -5,6 +5,7 @@
 //! `src/refusal.rs` has those of every refusal; `scripts/formats` those of rows and of whole entries.
 
 mod commands;
+mod refusals;
 mod replies;
 
 use holdfast_machine::{Command, Field, Refusal, Reply, Request, Response};
@@ -75,6 +76,9 @@ fn fields_of_refusals_keep_their_numbers() {
         Field::ModRevision,
         Field::Level,
         Field::SessionsFrom,
+        Field::Slots,
+        Field::SlotName,
+        Field::Lock,
     ];
     for (number, field) in fields.into_iter().enumerate() {
         let response = Response { revision: 1, outcome: Err(Refusal::NameEmpty { field }) };
@@ -96,6 +100,8 @@ fn every_connector_has_its_bytes() {
         Command::Objects(_) => 6,
         Command::Stm(_) => 7,
         Command::Level(_) => 8,
+        Command::Locks(_) => 9,
+        Command::Fenced(_) => 10,
     };
     let of_reply = |reply: &Reply| match reply {
         Reply::Session(_) => 0,
@@ -107,12 +113,14 @@ fn every_connector_has_its_bytes() {
         Reply::Objects(_) => 6,
         Reply::Stm(_) => 7,
         Reply::Level(_) => 8,
+        Reply::Locks(_) => 9,
+        Reply::Fenced(_) => 10,
     };
     let mut commands: Vec<_> =
         commands::all().iter().map(|(command, _)| of_command(command)).collect();
     let mut replies: Vec<_> = replies::all().iter().map(|(reply, _)| of_reply(reply)).collect();
     commands.dedup();
     replies.dedup();
-    assert_eq!(commands, Vec::from_iter(0..9));
-    assert_eq!(replies, Vec::from_iter(0..9));
+    assert_eq!(commands, Vec::from_iter(0..11));
+    assert_eq!(replies, Vec::from_iter(0..11));
 }

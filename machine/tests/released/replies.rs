@@ -2,7 +2,7 @@
 
 use holdfast_machine::changesources::{self, Claimant};
 use holdfast_machine::{
-    Bytes, Reply, creators, import, level, masters, objects, sessions, state, stm,
+    Bytes, Reply, creators, fenced, import, level, locks, masters, objects, sessions, stm, values,
 };
 
 pub(crate) type Frozen = Vec<(Reply, &'static str)>;
@@ -19,6 +19,8 @@ pub(crate) fn all() -> Frozen {
         objects(),
         stm(),
         level(),
+        locks(),
+        fenced(),
     ]
     .concat()
 }
@@ -38,7 +40,7 @@ fn sessions() -> Frozen {
 }
 
 fn state() -> Frozen {
-    use state::Reply as R;
+    use values::Reply as R;
     let mod_revision = 300;
     let all = vec![
         (R::ObjectId(7), "01000e"),
@@ -134,4 +136,26 @@ fn stm() -> Frozen {
 fn level() -> Frozen {
     let raised = level::Reply::Raised { level: 2, sessions_from: 1 << 40 };
     vec![(Reply::Level(raised), "080002fd0000000000010000")]
+}
+
+/// Since feature level 3.
+fn locks() -> Frozen {
+    use locks::Reply as R;
+    let all = vec![
+        (R::Lease { lease: 300 }, "0900fb2c01"),
+        (R::Granted { token: 300, slot: 1 }, "0901fb2c0101"),
+        (R::Waiting { ahead: 1 }, "090201"),
+        (R::Taken, "0903"),
+        (R::Released(true), "090401"),
+        (R::Stopped(true), "090501"),
+    ];
+    all.into_iter().map(|(reply, bytes)| (Reply::Locks(reply), bytes)).collect()
+}
+
+/// Since feature level 3.
+fn fenced() -> Frozen {
+    vec![
+        (Reply::Fenced(fenced::Reply::State(values::Reply::Deleted(true))), "0a000301"),
+        (Reply::Fenced(fenced::Reply::Stm(stm::Reply::Committed)), "0a0100"),
+    ]
 }

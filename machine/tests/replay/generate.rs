@@ -1,11 +1,13 @@
 //! Makes random entries. Names, ids and clients are few, so that requests meet often.
 
 use holdfast_machine::changesources::{self, Fence};
+use holdfast_machine::fenced;
 use holdfast_machine::{
     Applied, Bytes, Command, Edit, Entry, Origin, Reply, Request, State, creators, import, limits,
-    masters, objects, sessions, state, stm,
+    masters, objects, sessions, stm, values,
 };
 
+use crate::locks;
 use crate::random::Random;
 use crate::stored::Clients;
 
@@ -40,6 +42,7 @@ pub(crate) struct Generator {
     creations: Vec<(String, i64, String, u64)>,
     revisions: Vec<u64>,
     stored: Clients,
+    locks: locks::Clients,
     /// What variables were when somebody read them, to be compared with.
     read: Vec<(String, stm::Comparison)>,
     /// Whether so many leases lapse together that one entry cannot end them all.
@@ -59,6 +62,7 @@ impl Generator {
             creations: vec![],
             revisions: vec![],
             stored: Clients::default(),
+            locks: locks::Clients::default(),
             read: vec![],
             has_many_leases,
         }
@@ -89,64 +93,8 @@ impl Generator {
     pub(crate) fn learn(&mut self, entry: &Entry, applied: &Applied) {
         for (request, response) in entry.requests.iter().zip(&applied.responses) {
             self.revisions.push(response.revision);
-            match &response.outcome {
-                Ok(Reply::Session(sessions::Reply::Opened { session, .. })) => {
-                    let slot = self.random.below(self.clients.len() as u64);
-                    let fresh = Client {
-                        session: *session,
-                        next_seq: 1,
-                        first_incomplete: 1,
-                        sent: vec![],
-                    };
-                    *self.client(slot) = fresh;
-                }
-                Ok(Reply::Masters(masters::Reply::Lease { lease, .. })) => {
-                    self.leases.push(*lease);
-                    self.renewals.push((*lease, 0));
-                }
-                Ok(Reply::Masters(masters::Reply::Renewed { renewal, .. })) => {
-                    if let Command::Masters(
-                        masters::Command::KeepAlive { lease, .. }
-                        | masters::Command::KeepWithinGrace { lease, .. },
-                    ) = request.command
-                    {
-                        self.renewals.push((lease, *renewal));
-                    }
-                }
-                Ok(Reply::ChangeSources(changesources::Reply::Granted { token })) => {
-                    self.tokens.push(*token);
-                }
-                Ok(Reply::ChangeSources(changesources::Reply::Waiting { .. })) => {
-                    if let Command::ChangeSources(changesources::Command::Await {
-                        namespace,
-                        changesource,
-                        lease,
-                    }) = &request.command
-                    {
-                        self.places.push((namespace.clone(), *changesource, *lease));
-                    }
-                }
-                Ok(Reply::Creators(
-                    creators::Reply::Creating { token, .. }
-                    | creators::Reply::Waiting { token, .. },
-                )) => {
-                    if let Command::Creators(creators::Command::Ask {
-                        namespace,
-                        object,
-                        name,
-                        ..
-                    }) = &request.command
-                    {
-                        let creation = (namespace.clone(), *object, name.clone(), *token);
-                        self.creations.push(creation);
-                    }
-                }
-                Ok(Reply::Objects(reply)) => {
-                    if let Command::Objects(command) = &request.command {
-                        self.stored.learn(command, reply);
-                    }
-                }
-                Ok(_) | Err(_) => {}
+            if let Ok(reply) = &response.outcome {
+                self.learn_reply(&request.command, reply);
             }
             if let Some(origin) = request.origin
                 && let Some(client) =
@@ -155,6 +103,77 @@ impl Generator {
             {
                 client.first_incomplete += 1;
             }
+        }
+    }
+
+    fn learn_reply(&mut self, command: &Command, reply: &Reply) {
+        match reply {
+            Reply::Session(sessions::Reply::Opened { session, .. }) => {
+                let slot = self.random.below(self.clients.len() as u64);
+                let fresh =
+                    Client { session: *session, next_seq: 1, first_incomplete: 1, sent: vec![] };
+                *self.client(slot) = fresh;
+            }
+            Reply::Masters(masters::Reply::Lease { lease, .. }) => {
+                self.leases.push(*lease);
+                self.renewals.push((*lease, 0));
+            }
+            Reply::Masters(masters::Reply::Renewed { renewal, .. }) => {
+                if let Command::Masters(
+                    masters::Command::KeepAlive { lease, .. }
+                    | masters::Command::KeepWithinGrace { lease, .. },
+                ) = *command
+                {
+                    self.renewals.push((lease, *renewal));
+                }
+            }
+            Reply::ChangeSources(changesources::Reply::Granted { token }) => {
+                self.tokens.push(*token);
+            }
+            Reply::ChangeSources(changesources::Reply::Waiting { .. }) => {
+                if let Command::ChangeSources(changesources::Command::Await {
+                    namespace,
+                    changesource,
+                    lease,
+                }) = command
+                {
+                    self.places.push((namespace.clone(), *changesource, *lease));
+                }
+            }
+            Reply::Creators(
+                creators::Reply::Creating { token, .. } | creators::Reply::Waiting { token, .. },
+            ) => {
+                if let Command::Creators(creators::Command::Ask {
+                    namespace, object, name, ..
+                }) = command
+                {
+                    let creation = (namespace.clone(), *object, name.clone(), *token);
+                    self.creations.push(creation);
+                }
+            }
+            Reply::Locks(reply) => {
+                if let holdfast_machine::locks::Reply::Lease { lease } = reply {
+                    self.leases.push(*lease);
+                    self.renewals.push((*lease, 0));
+                }
+                if let Command::Locks(command) = command {
+                    self.locks.learn(command, reply);
+                }
+            }
+            Reply::Objects(reply) => {
+                if let Command::Objects(command) = command {
+                    self.stored.learn(command, reply);
+                }
+            }
+            Reply::Session(_)
+            | Reply::State(_)
+            | Reply::Masters(_)
+            | Reply::ChangeSources(_)
+            | Reply::Creators(_)
+            | Reply::Import(_)
+            | Reply::Stm(_)
+            | Reply::Level(_)
+            | Reply::Fenced(_) => {}
         }
     }
 
@@ -223,18 +242,47 @@ impl Generator {
 
     fn command(&mut self, state: &State) -> Command {
         let of_leases = if self.has_many_leases { 8 } else { 4 };
-        match self.random.below(17 + of_leases) {
+        match self.random.below(21 + of_leases) {
             0..4 => Command::State(self.state_command()),
             4..8 => Command::ChangeSources(self.changesource_command()),
             8..10 => self.creation_command(),
             10 => Command::Import(self.import_command()),
             11..15 => Command::Objects(self.stored.command(&mut self.random)),
             15..17 => Command::Stm(self.transaction(state)),
+            17..20 => {
+                let (namespace, lease) = (self.namespace(), self.lease());
+                Command::Locks(self.locks.command(&mut self.random, namespace, lease))
+            }
+            20 => Command::Fenced(self.fenced(state)),
             _ => Command::Masters(self.master_command()),
         }
     }
 
-    fn state_command(&mut self) -> state::Command {
+    /// A write under a lock, in the lock's namespace.
+    fn fenced(&mut self, state: &State) -> fenced::Command {
+        let stray = (self.namespace(), "lock-0".to_owned());
+        let ((namespace, lock), token) = self.locks.grant(&mut self.random, stray);
+        let write = if self.random.one_in(3) {
+            fenced::Write::Stm(stm::Command { namespace, ..self.transaction(state) })
+        } else {
+            let (object, name) = (self.id(), self.name("key", 3));
+            fenced::Write::State(match self.random.one_in(4) {
+                true => values::Command::Delete { namespace, object, name, fence: None },
+                false => values::Command::Set {
+                    namespace,
+                    object,
+                    name,
+                    value: self.value(),
+                    if_revision: None,
+                    fence: None,
+                    noted_revision: None,
+                },
+            })
+        };
+        fenced::Command { lock, token, write }
+    }
+
+    fn state_command(&mut self) -> values::Command {
         let namespace = self.namespace();
         // Some write what others would create.
         let kind = if self.random.one_in(6) { "created" } else { "key" };
@@ -243,26 +291,26 @@ impl Generator {
         match self.random.below(12) {
             0 | 1 => {
                 let (name, class_name) = (self.name("object", 2), self.name("class", 2));
-                state::Command::GetObjectId { namespace, name, class_name }
+                values::Command::GetObjectId { namespace, name, class_name }
             }
-            2 => state::Command::Delete { namespace, object, name, fence },
-            3 | 4 => state::Command::Create { namespace, object, name, value, fence, token: None },
+            2 => values::Command::Delete { namespace, object, name, fence },
+            3 | 4 => values::Command::Create { namespace, object, name, value, fence, token: None },
             5 => {
                 let edit = Edit::Append(value);
-                state::Command::Edit { namespace, object, name, edit, fence }
+                values::Command::Edit { namespace, object, name, edit, fence }
             }
             6 => {
                 // Hardly a value is a number but those that are only added to.
                 let kind = if self.random.one_in(6) { "key" } else { "number" };
                 let (name, edit) = (self.name(kind, 2), Edit::Add(1));
-                state::Command::Edit { namespace, object, name, edit, fence }
+                values::Command::Edit { namespace, object, name, edit, fence }
             }
             _ => {
                 let if_revision = self.random.one_in(4).then(|| self.revision());
                 let noted_revision = self.random.one_in(3).then(|| self.revision());
                 let item = (namespace, object, name, value);
                 let (namespace, object, name, value) = item;
-                state::Command::Set {
+                values::Command::Set {
                     namespace,
                     object,
                     name,
@@ -296,7 +344,7 @@ impl Generator {
             0 => Command::Creators(creators::Command::Abandon { namespace, object, name, token }),
             1 | 2 => {
                 let (value, fence, token) = (self.value(), self.fence(), Some(token));
-                Command::State(state::Command::Create {
+                Command::State(values::Command::Create {
                     namespace,
                     object,
                     name,
@@ -307,7 +355,7 @@ impl Generator {
             }
             3 => {
                 let fence = None;
-                Command::State(state::Command::Delete { namespace, object, name, fence })
+                Command::State(values::Command::Delete { namespace, object, name, fence })
             }
             _ => Command::Creators(creators::Command::Keep { namespace, object, name, token }),
         }

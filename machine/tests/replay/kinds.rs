@@ -1,11 +1,12 @@
 //! The kinds of answers that random histories must come upon, to be worth their time.
 
 use holdfast_machine::{
-    Reply, Response, changesources, creators, import, level, masters, objects, sessions, state, stm,
+    Reply, Response, changesources, creators, import, level, locks, masters, objects, sessions,
+    stm, values,
 };
 
 /// All that the generator can reach.
-pub(crate) const ALL: [&str; 85] = [
+pub(crate) const ALL: [&str; 98] = [
     "opened",
     "kept",
     "closed",
@@ -91,6 +92,19 @@ pub(crate) const ALL: [&str; 85] = [
     "at level 2",
     "LEVEL_OUT_OF_ORDER",
     "NOT_A_NUMBER",
+    "lease for locks",
+    "lock granted",
+    "lock granted again",
+    "waiting for a lock",
+    "lock taken",
+    "lock released",
+    "lock not released",
+    "not waiting for a lock",
+    "waiting for no lock",
+    "fenced",
+    "OTHER_SLOTS",
+    "LOCK_LOST",
+    "LEASE_WITHOUT_MASTER",
 ];
 
 /// Which of them a response is.
@@ -103,29 +117,20 @@ pub(crate) fn kind(response: &Response) -> &'static str {
             sessions::Reply::Closed => "closed",
         },
         Ok(Reply::State(reply)) => match reply {
-            state::Reply::ObjectId(_) => "object id",
-            state::Reply::Written { written: false, found: true, .. } => "lost",
-            state::Reply::Written { written: false, found: false, .. } => "lost to nothing",
-            state::Reply::Written { mod_revision, .. } if *mod_revision < response.revision => {
+            values::Reply::ObjectId(_) => "object id",
+            values::Reply::Written { written: false, found: true, .. } => "lost",
+            values::Reply::Written { written: false, found: false, .. } => "lost to nothing",
+            values::Reply::Written { mod_revision, .. } if *mod_revision < response.revision => {
                 "equal"
             }
-            state::Reply::Written { .. } => "written",
-            state::Reply::Created { created: true, .. } => "created",
-            state::Reply::Created { created: false, .. } => "not created",
-            state::Reply::Deleted(true) => "deleted",
-            state::Reply::Deleted(false) => "not deleted",
-            state::Reply::Edited { sum, .. } => sum.map_or("appended", |_| "added"),
+            values::Reply::Written { .. } => "written",
+            values::Reply::Created { created: true, .. } => "created",
+            values::Reply::Created { created: false, .. } => "not created",
+            values::Reply::Deleted(true) => "deleted",
+            values::Reply::Deleted(false) => "not deleted",
+            values::Reply::Edited { sum, .. } => sum.map_or("appended", |_| "added"),
         },
-        Ok(Reply::Masters(reply)) => match reply {
-            masters::Reply::Id(_) => "master id",
-            masters::Reply::Changed(true) => "changed",
-            masters::Reply::Changed(false) => "not changed",
-            masters::Reply::Lease { .. } => "lease",
-            masters::Reply::HeldBy { .. } => "held by",
-            masters::Reply::Renewed { .. } => "renewed",
-            masters::Reply::Closed { .. } => "lease closed",
-            masters::Reply::Shrunk { .. } => "shrunk",
-        },
+        Ok(Reply::Masters(reply)) => of_masters(reply),
         Ok(Reply::ChangeSources(reply)) => match reply {
             changesources::Reply::Id(_) => "source id",
             changesources::Reply::Granted { token } if *token < response.revision => {
@@ -162,8 +167,37 @@ pub(crate) fn kind(response: &Response) -> &'static str {
         Ok(Reply::Stm(stm::Reply::Conflict { total: 1, .. })) => "conflict",
         Ok(Reply::Stm(stm::Reply::Conflict { .. })) => "conflicts",
         Ok(Reply::Objects(reply)) => of_objects(reply),
+        Ok(Reply::Locks(reply)) => of_locks(reply, response.revision),
+        Ok(Reply::Fenced(_)) => "fenced",
         Ok(Reply::Level(level::Reply::Raised { level: level::FIRST, .. })) => "at level 1",
         Ok(Reply::Level(level::Reply::Raised { .. })) => "at level 2",
+    }
+}
+
+fn of_locks(reply: &locks::Reply, revision: u64) -> &'static str {
+    match reply {
+        locks::Reply::Lease { .. } => "lease for locks",
+        locks::Reply::Granted { token, .. } if *token < revision => "lock granted again",
+        locks::Reply::Granted { .. } => "lock granted",
+        locks::Reply::Waiting { .. } => "waiting for a lock",
+        locks::Reply::Taken => "lock taken",
+        locks::Reply::Released(true) => "lock released",
+        locks::Reply::Released(false) => "lock not released",
+        locks::Reply::Stopped(true) => "not waiting for a lock",
+        locks::Reply::Stopped(false) => "waiting for no lock",
+    }
+}
+
+fn of_masters(reply: &masters::Reply) -> &'static str {
+    match reply {
+        masters::Reply::Id(_) => "master id",
+        masters::Reply::Changed(true) => "changed",
+        masters::Reply::Changed(false) => "not changed",
+        masters::Reply::Lease { .. } => "lease",
+        masters::Reply::HeldBy { .. } => "held by",
+        masters::Reply::Renewed { .. } => "renewed",
+        masters::Reply::Closed { .. } => "lease closed",
+        masters::Reply::Shrunk { .. } => "shrunk",
     }
 }
 

@@ -11,7 +11,7 @@ pub(crate) fn raise(random: &mut Random, present: u32) -> Request {
     let levels = if present == level::FIRST { 1..=3 } else { 1..=level::KNOWN };
     let levels: Vec<_> = levels.collect();
     let asked = random.pick(&levels).copied().unwrap_or(level::FIRST);
-    level::raise(asked, random.next())
+    Request::raise(asked, random.next())
 }
 
 /// What the level should be, and the number that session ids begin behind.
@@ -32,7 +32,10 @@ impl Model {
         let Command::Raise { level, sessions_from } = *command;
         if level != self.level {
             assert_eq!(level, self.level + 1);
-            *self = Model { level, sessions_from };
+            self.level = level;
+            if level == level::SESSION_IDS {
+                self.sessions_from = sessions_from;
+            }
         }
         assert_eq!(*reply, Reply::Raised { level, sessions_from: self.sessions_from });
     }

@@ -13,6 +13,7 @@
 mod generate;
 mod kinds;
 mod level;
+mod locks;
 mod model;
 mod random;
 mod stored;

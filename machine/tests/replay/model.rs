@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_machine::changesources::ChangeSource;
 use holdfast_machine::{
     Applied, Bytes, Command, Edit, Entry, Refusal, Reply, Request, Response, State, changesources,
-    creators, import, limits, masters, state, stm,
+    creators, fenced, import, limits, masters, stm, values,
 };
 
-use crate::{level, stored};
+use crate::{level, locks, stored};
 
 const NAMESPACES: [&str; 2] = ["default", "other"];
 
@@ -67,6 +67,7 @@ pub(crate) struct Model {
     ids: BTreeMap<String, i64>,
     stored: stored::Model,
     level: level::Model,
+    locks: locks::Model,
     /// The present variables.
     variables: BTreeMap<Key, Variable>,
     last_revision: u64,
@@ -89,6 +90,8 @@ impl Model {
         }
         assert!(state.header().revision >= self.last_revision);
         self.last_revision = state.header().revision;
+        let now_ms = state.header().clock_ms;
+        self.locks.check_state(state, |lease| self.leases[&lease].deadline_ms > now_ms);
         self.check_claims(state);
         self.check_deadlines(state);
         self.check_items(state);
@@ -101,6 +104,15 @@ impl Model {
     /// and only by the number of its last renewal.
     fn check_lease(&mut self, request: &Request, response: &Response, clock_ms: u64) {
         use masters::Command as Ask;
+        if let Command::Locks(holdfast_machine::locks::Command::OpenLease {
+            ttl_ms, grace_ms, ..
+        }) = request.command
+            && let Ok(Reply::Locks(holdfast_machine::locks::Reply::Lease { lease })) =
+                response.outcome
+        {
+            let lease_ends = Lease { ttl_ms, grace_ms, renewal: 0, deadline_ms: clock_ms + ttl_ms };
+            self.leases.insert(lease, lease_ends);
+        }
         let Command::Masters(command) = &request.command else { return };
         let Ok(Reply::Masters(reply)) = &response.outcome else { return };
         match (command, reply) {
@@ -206,6 +218,20 @@ impl Model {
             (Command::Stm(command), Reply::Stm(reply)) => {
                 self.check_transaction(command, reply, response.revision);
             }
+            (Command::Locks(_), Reply::Locks(_)) => {}
+            (Command::Fenced(command), Reply::Fenced(reply)) => {
+                self.locks.check_fenced(command);
+                let session = request.origin.expect("writes have a session").session;
+                match (&command.write, reply) {
+                    (fenced::Write::State(command), fenced::Reply::State(reply)) => {
+                        self.check_state(command, reply, (session, response.revision));
+                    }
+                    (fenced::Write::Stm(command), fenced::Reply::Stm(reply)) => {
+                        self.check_transaction(command, reply, response.revision);
+                    }
+                    (command, reply) => panic!("{command:?} answers {reply:?}"),
+                }
+            }
             (Command::Masters(masters::Command::FindId { namespace, name }), reply) => {
                 let Reply::Masters(masters::Reply::Id(id)) = reply else { panic!("{reply:?}") };
                 self.check_id(format!("master {namespace}/{name}"), *id);
@@ -259,14 +285,14 @@ impl Model {
     }
 
     /// S3, S4: what a write says it did is what it did, and should have done.
-    fn check_state(&mut self, command: &state::Command, reply: &state::Reply, write: (u64, u64)) {
+    fn check_state(&mut self, command: &values::Command, reply: &values::Reply, write: (u64, u64)) {
         match (command, reply) {
             (
-                state::Command::GetObjectId { namespace, name, class_name },
-                state::Reply::ObjectId(id),
+                values::Command::GetObjectId { namespace, name, class_name },
+                values::Reply::ObjectId(id),
             ) => self.check_id(format!("object {namespace}/{name}/{class_name}"), *id),
             (
-                state::Command::Set {
+                values::Command::Set {
                     namespace,
                     object,
                     name,
@@ -275,7 +301,7 @@ impl Model {
                     noted_revision,
                     ..
                 },
-                state::Reply::Written { written, found, value: stands, mod_revision },
+                values::Reply::Written { written, found, value: stands, mod_revision },
             ) => {
                 let item = (namespace.clone(), *object, name.clone());
                 let lost = self.loses(&item, write.0, *if_revision, *noted_revision);
@@ -290,8 +316,8 @@ impl Model {
                 assert_eq!(*mod_revision, self.mod_revision(&item));
             }
             (
-                state::Command::Create { namespace, object, name, value, token, .. },
-                state::Reply::Created { created, value: stands, mod_revision },
+                values::Command::Create { namespace, object, name, value, token, .. },
+                values::Reply::Created { created, value: stands, mod_revision },
             ) => {
                 let item = (namespace.clone(), *object, name.clone());
                 assert_eq!(*created, !self.items.contains_key(&item), "{item:?}");
@@ -304,15 +330,15 @@ impl Model {
                 assert_eq!(*mod_revision, self.mod_revision(&item));
             }
             (
-                state::Command::Delete { namespace, object, name, .. },
-                state::Reply::Deleted(deleted),
+                values::Command::Delete { namespace, object, name, .. },
+                values::Reply::Deleted(deleted),
             ) => {
                 let removed = self.items.remove(&(namespace.clone(), *object, name.clone()));
                 assert_eq!(*deleted, removed.is_some());
             }
             (
-                state::Command::Edit { namespace, object, name, edit, .. },
-                state::Reply::Edited { mod_revision, length, sum: found },
+                values::Command::Edit { namespace, object, name, edit, .. },
+                values::Reply::Edited { mod_revision, length, sum: found },
             ) => {
                 let item = (namespace.clone(), *object, name.clone());
                 let value = self.edited(&item, edit, *found);
@@ -480,7 +506,10 @@ impl Model {
     /// T2: only a comparison that names what was never there is refused as one from the future.
     fn check_from_future(&self, request: &Request, refusal: &Refusal, revision: u64) {
         let Refusal::VersionFromFuture { nth, found, .. } = refusal else { return };
-        let Command::Stm(command) = &request.command else {
+        let (Command::Stm(command)
+        | Command::Fenced(fenced::Command { write: fenced::Write::Stm(command), .. })) =
+            &request.command
+        else {
             panic!("{request:?} is refused: {refusal}")
         };
         let nth = usize::try_from(*nth).expect("it is a place");
@@ -519,7 +548,7 @@ impl Model {
     fn check_creation_lost(&self, request: &Request, refusal: &Refusal) {
         let Refusal::CreationLost { token } = refusal else { return };
         let (may_wait, item) =
-            if let Command::State(state::Command::Create { namespace, object, name, .. }) =
+            if let Command::State(values::Command::Create { namespace, object, name, .. }) =
                 &request.command
             {
                 (true, (namespace.clone(), *object, name.clone()))
@@ -669,8 +698,8 @@ impl Model {
     fn check_items(&self, state: &State) {
         let mut items = BTreeMap::new();
         for namespace in NAMESPACES {
-            for object in state::list_objects(state, namespace, 0, 0).expect("no fault").items {
-                let page = state::list(state, namespace, object.id, "", 0).expect("no fault");
+            for object in values::list_objects(state, namespace, 0, 0).expect("no fault").items {
+                let page = values::list(state, namespace, object.id, "", 0).expect("no fault");
                 for item in page.expect("an object").items {
                     items.insert((namespace.to_owned(), object.id, item.name), item.value.into());
                 }

@@ -5,9 +5,11 @@ use std::str::FromStr;
 
 use goldenscript::Argument;
 use holdfast_machine::changesources::{self, Fence};
+use holdfast_machine::locks::{self, Slots};
 use holdfast_machine::objects::{self, Body, Record, Small, Staged};
 use holdfast_machine::{
-    Bytes, Command, Edit, Hash, creators, import, level, limits, masters, sessions, state, stm,
+    Bytes, Command, Edit, Hash, creators, fenced, import, level, limits, masters, sessions, stm,
+    values,
 };
 
 use super::Result;
@@ -80,7 +82,11 @@ fn expand(word: &str, nth: u64) -> String {
 /// The command that a line stands for.
 pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> {
     let namespace = args.namespace();
+    if let Some(fence) = args.key("under") {
+        return Ok(Command::Fenced(fenced(fence, name, args)?));
+    }
     Ok(match name {
+        "lock_lease" | "acquire" | "unlock" | "stop_waiting" => Command::Locks(lock(name, args)?),
         "open" => Command::Session(sessions::Command::Open {
             idle_ms: args.number("idle")?.unwrap_or(limits::SESSION_IDLE_MS_DEFAULT),
         }),
@@ -142,6 +148,42 @@ pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> 
     })
 }
 
+/// A write with `under=LOCK/TOKEN`.
+fn fenced(fence: &str, name: &str, args: &Args) -> Result<fenced::Command> {
+    let (lock, token) = fence.split_once('/').ok_or("a grant is LOCK/TOKEN")?;
+    let write = match name {
+        "transact" => fenced::Write::Stm(transaction(args)?),
+        _ => fenced::Write::State(object_state(name, args)?),
+    };
+    Ok(fenced::Command { lock: lock.to_owned(), token: token.parse()?, write })
+}
+
+/// `acquire NAME LEASE`, with `slots=3` or `slots=a/b`, and `waits=false`.
+fn lock(name: &str, args: &Args) -> Result<locks::Command> {
+    let namespace = args.namespace();
+    Ok(match name {
+        "lock_lease" => {
+            locks::Command::OpenLease { namespace, ttl_ms: args.parse(0)?, grace_ms: 0 }
+        }
+        "acquire" => {
+            let slots = match args.key("slots") {
+                None => Slots::Count(1),
+                Some(slots) => match slots.parse() {
+                    Ok(count) => Slots::Count(count),
+                    Err(_) => Slots::Named(slots.split('/').map(str::to_owned).collect()),
+                },
+            };
+            let waits = args.flag("waits")?.unwrap_or(true);
+            let (name, lease) = (args.text(0)?, args.parse(1)?);
+            locks::Command::Acquire { namespace, name, slots, lease, waits }
+        }
+        "unlock" => {
+            locks::Command::Release { namespace, name: args.text(0)?, token: args.parse(1)? }
+        }
+        _ => locks::Command::StopWaiting { namespace, name: args.text(0)?, lease: args.parse(1)? },
+    })
+}
+
 fn master(name: &str, args: &Args) -> Result<masters::Command> {
     let namespace = args.namespace();
     Ok(match name {
@@ -169,31 +211,31 @@ fn master(name: &str, args: &Args) -> Result<masters::Command> {
     })
 }
 
-fn object_state(name: &str, args: &Args) -> Result<state::Command> {
+fn object_state(name: &str, args: &Args) -> Result<values::Command> {
     let namespace = args.namespace();
     if name == "object" {
         let (name, class_name) = (args.text(0)?, args.text(1)?);
-        return Ok(state::Command::GetObjectId { namespace, name, class_name });
+        return Ok(values::Command::GetObjectId { namespace, name, class_name });
     }
     let (object, key, fence) = (args.parse(0)?, args.text(1)?, args.fence()?);
     if name == "delete" {
-        return Ok(state::Command::Delete { namespace, object, name: key, fence });
+        return Ok(values::Command::Delete { namespace, object, name: key, fence });
     }
     if name == "add" {
         let edit = Edit::Add(args.parse(2)?);
-        return Ok(state::Command::Edit { namespace, object, name: key, edit, fence });
+        return Ok(values::Command::Edit { namespace, object, name: key, edit, fence });
     }
     let value = args.at(2)?.as_bytes().into();
     if name == "append" {
         let edit = Edit::Append(value);
-        return Ok(state::Command::Edit { namespace, object, name: key, edit, fence });
+        return Ok(values::Command::Edit { namespace, object, name: key, edit, fence });
     }
     if name == "create" {
         let token = args.number("token")?;
-        return Ok(state::Command::Create { namespace, object, name: key, value, fence, token });
+        return Ok(values::Command::Create { namespace, object, name: key, value, fence, token });
     }
     let (if_revision, noted_revision) = (args.number("if")?, args.number("note")?);
-    Ok(state::Command::Set {
+    Ok(values::Command::Set {
         namespace,
         object,
         name: key,

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use holdfast_machine::{
     BodyChange, Bytes, Change, Command, Reply, Request, Response, State, changesources, creators,
-    inspect, masters, objects, state, stm,
+    fenced, inspect, masters, objects, stm, values,
 };
 
 use super::{Result, parse};
@@ -84,6 +84,9 @@ pub(super) fn response(response: &Response) -> String {
         Ok(Reply::Objects(reply)) => format!("{reply:?}"),
         Ok(Reply::Stm(reply)) => stm_reply(reply),
         Ok(Reply::Level(reply)) => format!("{reply:?}"),
+        Ok(Reply::Locks(reply)) => format!("{reply:?}"),
+        Ok(Reply::Fenced(fenced::Reply::State(reply))) => state_reply(reply),
+        Ok(Reply::Fenced(fenced::Reply::Stm(reply))) => stm_reply(reply),
         Err(refusal) => format!("refused {}: {refusal}", refusal.reason()),
     };
     format!("{} {outcome}", response.revision)
@@ -91,7 +94,8 @@ pub(super) fn response(response: &Response) -> String {
 
 /// The note of a set, as admission has filled it in.
 pub(super) fn note(request: &Request) -> String {
-    if let Command::State(state::Command::Set { noted_revision: Some(note), .. }) = &request.command
+    if let Command::State(values::Command::Set { noted_revision: Some(note), .. }) =
+        &request.command
     {
         format!(", noting {note}")
     } else {
@@ -99,16 +103,16 @@ pub(super) fn note(request: &Request) -> String {
     }
 }
 
-fn state_reply(reply: &state::Reply) -> String {
+fn state_reply(reply: &values::Reply) -> String {
     match reply {
-        state::Reply::ObjectId(_) | state::Reply::Deleted(_) | state::Reply::Edited { .. } => {
+        values::Reply::ObjectId(_) | values::Reply::Deleted(_) | values::Reply::Edited { .. } => {
             format!("{reply:?}")
         }
-        state::Reply::Written { written, mod_revision, found, value } => format!(
+        values::Reply::Written { written, mod_revision, found, value } => format!(
             "Written {{ written: {written}, mod_revision: {mod_revision}, found: {found}, value: {} }}",
             value_or_none(value)
         ),
-        state::Reply::Created { created, mod_revision, value } => format!(
+        values::Reply::Created { created, mod_revision, value } => format!(
             "Created {{ created: {created}, mod_revision: {mod_revision}, value: {} }}",
             value_or_none(value)
         ),
@@ -153,7 +157,7 @@ pub(super) fn query(state: &State, command: &goldenscript::Command) -> Result<Op
     let namespace = args.namespace();
     let mut out = String::new();
     match command.name.as_str() {
-        "get" => match state::get(state, &namespace, args.at(0)?.parse()?, args.at(1)?)? {
+        "get" => match values::get(state, &namespace, args.at(0)?.parse()?, args.at(1)?)? {
             Some(found) => {
                 writeln!(out, "{} at {}", value_text(found.value), found.mod_revision)?;
             }
@@ -161,7 +165,7 @@ pub(super) fn query(state: &State, command: &goldenscript::Command) -> Result<Op
         },
         "get_many" => {
             let names: Vec<_> = args.at(1)?.split(',').collect();
-            let found = state::get_many(state, &namespace, args.at(0)?.parse()?, &names)?;
+            let found = values::get_many(state, &namespace, args.at(0)?.parse()?, &names)?;
             match found {
                 Some(items) => out += &listed(&items)?,
                 None => writeln!(out, "no such object")?,
@@ -170,7 +174,7 @@ pub(super) fn query(state: &State, command: &goldenscript::Command) -> Result<Op
         "list" => {
             let (after, limit) = (args.key("after").unwrap_or(""), args.number("limit")?);
             let limit = limit.unwrap_or(0).try_into()?;
-            match state::list(state, &namespace, args.at(0)?.parse()?, after, limit)? {
+            match values::list(state, &namespace, args.at(0)?.parse()?, after, limit)? {
                 Some(page) => {
                     out += &listed(&page.items)?;
                     writeln!(out, "more: {}", page.more)?;
@@ -254,7 +258,7 @@ fn objects(state: &State, namespace: &str, args: &parse::Args) -> Result<String>
     let mut out = String::new();
     let after = args.key("after").unwrap_or("0").parse()?;
     let limit = args.number("limit")?.unwrap_or(0).try_into()?;
-    let page = state::list_objects(state, namespace, after, limit)?;
+    let page = values::list_objects(state, namespace, after, limit)?;
     page.items.iter().try_for_each(|object| writeln!(out, "{object:?}"))?;
     writeln!(out, "more: {}", page.more)?;
     Ok(out)
@@ -286,9 +290,9 @@ fn variables(
     Ok(out)
 }
 
-fn listed(items: &[state::Listed<'_>]) -> Result<String> {
+fn listed(items: &[values::Listed<'_>]) -> Result<String> {
     let mut out = String::new();
-    for state::Listed { name, value, mod_revision } in items {
+    for values::Listed { name, value, mod_revision } in items {
         writeln!(out, "{name:?} = {} at {mod_revision}", value_text(value))?;
     }
     Ok(out)

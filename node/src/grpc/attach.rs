@@ -28,8 +28,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::namespace;
-use crate::node::{Node, WriteFailed};
-use crate::propose::NotProposed;
+use crate::node::Node;
+use crate::propose::{NotProposed, WriteFailed};
 use crate::runtime::{self, watch};
 
 /// For how long shrinking a lease is tried. Later the lease has less to fear from it than from its own end.

@@ -64,21 +64,20 @@ impl Service for Calls {
             master: request.master_id,
         });
         let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
+        let Reply::ChangeSources(reply) = reply else { return Err(foreign(&reply)) };
         let outcome = match reply {
-            Reply::ChangeSources(changesources::Reply::Granted { token }) => Outcome::Token(token),
-            Reply::ChangeSources(changesources::Reply::Unset) => Outcome::Token(0),
-            Reply::ChangeSources(changesources::Reply::AlreadyClaimed(holder)) => {
+            changesources::Reply::Granted { token } => Outcome::Token(token),
+            changesources::Reply::Unset => Outcome::Token(0),
+            changesources::Reply::AlreadyClaimed(holder) => {
                 Outcome::AlreadyClaimed(claimant(holder))
             }
-            reply @ (Reply::Session(_)
-            | Reply::State(_)
-            | Reply::Masters(_)
-            | Reply::ChangeSources(_)
-            | Reply::Creators(_)
-            | Reply::Import(_)
-            | Reply::Objects(_)
-            | Reply::Stm(_)
-            | Reply::Level(_)) => return Err(foreign(&reply)),
+            reply @ (changesources::Reply::Id(_)
+            | changesources::Reply::Released(_)
+            | changesources::Reply::Waiting { .. }
+            | changesources::Reply::Stopped(_)
+            | changesources::Reply::GroupSet(_)) => {
+                return Err(foreign(&Reply::ChangeSources(reply)));
+            }
         };
         let outcome = Some(outcome);
         Ok(Response::new(v1::SetChangeSourceMasterResponse { header: Some(header), outcome }))
@@ -129,20 +128,20 @@ impl Service for Calls {
             lease: request.lease_id,
         });
         let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
+        let Reply::ChangeSources(reply) = reply else { return Err(foreign(&reply)) };
         let outcome = match reply {
-            Reply::ChangeSources(changesources::Reply::Granted { token }) => Outcome::Token(token),
-            Reply::ChangeSources(changesources::Reply::AlreadyClaimed(holder)) => {
+            changesources::Reply::Granted { token } => Outcome::Token(token),
+            changesources::Reply::AlreadyClaimed(holder) => {
                 Outcome::AlreadyClaimed(claimant(holder))
             }
-            reply @ (Reply::Session(_)
-            | Reply::State(_)
-            | Reply::Masters(_)
-            | Reply::ChangeSources(_)
-            | Reply::Creators(_)
-            | Reply::Import(_)
-            | Reply::Objects(_)
-            | Reply::Stm(_)
-            | Reply::Level(_)) => return Err(foreign(&reply)),
+            reply @ (changesources::Reply::Id(_)
+            | changesources::Reply::Unset
+            | changesources::Reply::Released(_)
+            | changesources::Reply::Waiting { .. }
+            | changesources::Reply::Stopped(_)
+            | changesources::Reply::GroupSet(_)) => {
+                return Err(foreign(&Reply::ChangeSources(reply)));
+            }
         };
         Ok(Response::new(v1::ClaimResponse { header: Some(header), outcome: Some(outcome) }))
     }
@@ -176,20 +175,18 @@ impl Service for Calls {
             lease: request.lease_id,
         });
         let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
+        let Reply::ChangeSources(reply) = reply else { return Err(foreign(&reply)) };
         let outcome = match reply {
-            Reply::ChangeSources(changesources::Reply::Granted { token }) => Outcome::Token(token),
-            Reply::ChangeSources(changesources::Reply::Waiting { ahead }) => {
-                Outcome::Waiting(v1::Waiting { ahead })
+            changesources::Reply::Granted { token } => Outcome::Token(token),
+            changesources::Reply::Waiting { ahead } => Outcome::Waiting(v1::Waiting { ahead }),
+            reply @ (changesources::Reply::Id(_)
+            | changesources::Reply::Unset
+            | changesources::Reply::AlreadyClaimed(_)
+            | changesources::Reply::Released(_)
+            | changesources::Reply::Stopped(_)
+            | changesources::Reply::GroupSet(_)) => {
+                return Err(foreign(&Reply::ChangeSources(reply)));
             }
-            reply @ (Reply::Session(_)
-            | Reply::State(_)
-            | Reply::Masters(_)
-            | Reply::ChangeSources(_)
-            | Reply::Creators(_)
-            | Reply::Import(_)
-            | Reply::Objects(_)
-            | Reply::Stm(_)
-            | Reply::Level(_)) => return Err(foreign(&reply)),
         };
         Ok(Response::new(v1::AwaitClaimResponse { header: Some(header), outcome: Some(outcome) }))
     }

@@ -3,7 +3,7 @@
 //! An export reads one state page by page; see [`super::feed`].
 
 use holdfast_machine::import::Row;
-use holdfast_machine::{State, changesources, masters, state};
+use holdfast_machine::{State, changesources, masters, values};
 use holdfast_proto::v1;
 
 use super::Calls;
@@ -44,8 +44,8 @@ impl Export {
         }
         let mut after = 0;
         loop {
-            let page = self.feed.read(state::list_objects(state, namespace, after, 0)).await?;
-            for state::Object { id, name, class_name } in page.items {
+            let page = self.feed.read(values::list_objects(state, namespace, after, 0)).await?;
+            for values::Object { id, name, class_name } in page.items {
                 after = id;
                 self.add(Row::Object { id, name, class_name }).await?;
                 self.add_items(state, namespace, id).await?;
@@ -59,10 +59,10 @@ impl Export {
     async fn add_items(&mut self, state: &State, namespace: &str, id: i64) -> Result<(), Ended> {
         let mut after = String::new();
         loop {
-            let page = self.feed.read(state::list(state, namespace, id, &after, 0)).await?;
+            let page = self.feed.read(values::list(state, namespace, id, &after, 0)).await?;
             // An object of this very state.
             let Some(page) = page else { return Ok(()) };
-            for state::Listed { name, value, .. } in page.items {
+            for values::Listed { name, value, .. } in page.items {
                 after.clone_from(&name);
                 self.add(Row::Item { object: id, name, value: value.into() }).await?;
             }

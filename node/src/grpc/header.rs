@@ -29,6 +29,13 @@ pub(crate) fn deadline(metadata: &MetadataMap) -> Instant {
     runtime::now() + (named - named / RETURN_SHARE)
 }
 
+/// Names the time that a caller gives a call.
+pub(crate) fn set_timeout(metadata: &mut MetadataMap, timeout_ms: u64) {
+    // At most eight digits: more than a day.
+    let timeout = format!("{}m", timeout_ms.min(99_999_999));
+    metadata.insert("grpc-timeout", timeout.parse().expect("digits and a letter"));
+}
+
 /// The gRPC wire format of time-outs: at most eight digits and a unit (gRPC over HTTP/2, "Requests").
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -77,6 +84,16 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn timeouts_are_set_as_they_are_read() {
+        for (timeout_ms, read) in [(1, 1), (2_000, 2_000), (u64::MAX, 99_999_999)] {
+            let mut metadata = MetadataMap::new();
+            set_timeout(&mut metadata, timeout_ms);
+            let text = metadata.get("grpc-timeout").unwrap().to_str().unwrap();
+            assert_eq!(parse_timeout(text), Some(Duration::from_millis(read)));
+        }
+    }
 
     #[test]
     fn timeouts_are_read_as_grpc_writes_them() {

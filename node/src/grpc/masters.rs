@@ -117,12 +117,13 @@ impl Service for Calls {
             grace_ms: request.grace_ms,
         });
         let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
+        let Reply::Masters(reply) = reply else { return Err(foreign(&reply)) };
         let outcome = match reply {
-            Reply::Masters(masters::Reply::Lease { lease, master, ttl_ms }) => {
+            masters::Reply::Lease { lease, master, ttl_ms } => {
                 let lease = v1::Lease { lease_id: lease, master_id: master, ttl_ms };
                 v1::open_lease_response::Outcome::Lease(lease)
             }
-            Reply::Masters(masters::Reply::HeldBy { master, name, lease, remaining_ms }) => {
+            masters::Reply::HeldBy { master, name, lease, remaining_ms } => {
                 v1::open_lease_response::Outcome::HeldBy(v1::LeaseHolder {
                     master_id: master,
                     name,
@@ -130,15 +131,13 @@ impl Service for Calls {
                     lease_remaining_ms: remaining_ms,
                 })
             }
-            reply @ (Reply::Session(_)
-            | Reply::State(_)
-            | Reply::Masters(_)
-            | Reply::ChangeSources(_)
-            | Reply::Creators(_)
-            | Reply::Import(_)
-            | Reply::Objects(_)
-            | Reply::Stm(_)
-            | Reply::Level(_)) => return Err(foreign(&reply)),
+            reply @ (masters::Reply::Id(_)
+            | masters::Reply::Changed(_)
+            | masters::Reply::Renewed { .. }
+            | masters::Reply::Closed { .. }
+            | masters::Reply::Shrunk { .. }) => {
+                return Err(foreign(&Reply::Masters(reply)));
+            }
         };
         let outcome = Some(outcome);
         Ok(Response::new(v1::OpenLeaseResponse { header: Some(header), outcome }))

@@ -11,6 +11,7 @@ mod export;
 mod feed;
 mod header;
 mod health;
+mod locks;
 mod masters;
 mod objects;
 mod own_cluster;
@@ -20,12 +21,13 @@ mod state;
 mod status;
 mod stm;
 mod succession;
+mod unary;
 mod upload;
 mod watch;
 
 use std::sync::Arc;
 
-use holdfast_machine::{Command, Origin, Reply, Request, Response, State};
+use holdfast_machine::{Command, Origin, Reply, Request, Response, State, fenced, level};
 use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, service::Routes};
@@ -47,16 +49,16 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(v1::state_server::StateServer::new(calls.clone()))
         .add_service(v1::masters_server::MastersServer::new(calls.clone()))
         .add_service(v1::change_sources_server::ChangeSourcesServer::new(calls.clone()))
+        .add_service(v1::locks_server::LocksServer::new(calls.clone()))
         .add_service(v1::cluster_server::ClusterServer::new(calls.clone()))
         .add_service(v1::objects_server::ObjectsServer::new(calls.clone()))
         .add_service(
             v1::stm_server::StmServer::new(calls.clone())
                 .max_decoding_message_size(stm::REQUEST_BYTES_MAX),
         )
+        .add_service(v1::pipeline_server::PipelineServer::new(calls.clone()))
         .add_service(v1::watch_server::WatchServer::new(watch::Watches::new(calls)))
         .prepare();
-    let pipeline = pipeline::Pipeline::over(routes.clone(), node);
-    let routes = routes.add_service(v1::pipeline_server::PipelineServer::new(pipeline));
     own_cluster::only(routes, node)
 }
 
@@ -82,12 +84,42 @@ impl Calls {
         self.carry_out(metadata, Request { origin: Some(origin), command }).await
     }
 
+    /// Carries out a write under the lock that its fence names, if it names one.
+    async fn write_under(
+        &self,
+        metadata: &MetadataMap,
+        context: Option<v1::WriteContext>,
+        fence: Option<v1::Fence>,
+        write: fenced::Write,
+    ) -> Result<Answered, Status> {
+        let lock = fence.filter(|fence| !fence.lock.is_empty());
+        let command = match (lock, write) {
+            (None, fenced::Write::State(command)) => Command::State(command),
+            (None, fenced::Write::Stm(command)) => Command::Stm(command),
+            (Some(fence), _) if fence.changesource_id != 0 => {
+                let message = "fence names a lock and a change source; name only one of them";
+                return Err(self.0.bad_request(message.to_owned()));
+            }
+            (Some(v1::Fence { lock, token, .. }), write) => {
+                Command::Fenced(fenced::Command { lock, token, write })
+            }
+        };
+        let Answered { reply, header } = self.write(metadata, context, command).await?;
+        let Reply::Fenced(reply) = reply else { return Ok(Answered { reply, header }) };
+        let reply = match reply {
+            fenced::Reply::State(reply) => Reply::State(reply),
+            fenced::Reply::Stm(reply) => Reply::Stm(reply),
+        };
+        Ok(Answered { reply, header })
+    }
+
     async fn carry_out(
         &self,
         metadata: &MetadataMap,
         request: Request,
     ) -> Result<Answered, Status> {
         let deadline = header::deadline(metadata);
+        self.check_level(metadata, request.level()).await?;
         let written = self.0.write(request, deadline).await;
         let Response { revision, outcome } = written.map_err(|f| self.0.write_failed(f))?;
         match outcome {
@@ -125,7 +157,8 @@ impl Calls {
     /// Refuses a call that nodes of an older release could not carry out, while there may be some.
     async fn check_level(&self, metadata: &MetadataMap, level: u32) -> Result<(), Status> {
         // This node may only be behind.
-        if self.0.applied.state().header().level >= level
+        if level == level::FIRST
+            || self.0.applied.state().header().level >= level
             || self.read(metadata, None).await?.header().level >= level
         {
             return Ok(());

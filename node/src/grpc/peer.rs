@@ -331,7 +331,7 @@ impl Peer for PeerCalls {
         let digest = remembered.iter().find(|(index, _)| *index == asked);
         Ok(Response::new(peer::DigestResponse {
             digest: digest.map(|(_, digest)| Bytes::copy_from_slice(digest)),
-            version: crate::agree::DIGEST_VERSION,
+            version: crate::digests::DIGEST_VERSION,
         }))
     }
 

@@ -1,9 +1,9 @@
 //! The service `State`.
 
 use holdfast_machine::changesources::Fence;
-use holdfast_machine::state::{self, Command};
+use holdfast_machine::values::{self, Command};
 use holdfast_machine::{
-    Command as Any, Edit, Refusal, Reply, State, creators, import, level, limits,
+    Command as Any, Edit, Refusal, Reply, State, creators, fenced, import, limits,
 };
 use holdfast_proto::v1;
 use holdfast_proto::v1::state_server::State as Service;
@@ -13,11 +13,14 @@ use tonic::{Request, Response, Status};
 use super::export::{self, from_wire};
 use super::{Answered, Calls, foreign, namespace};
 
-fn fence(fence: Option<v1::Fence>) -> Option<Fence> {
-    fence.map(|fence| Fence { changesource: fence.changesource_id, token: fence.token })
+/// The claim that a write depends on. A lock is for [`Calls::write_under`].
+fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
+    fence
+        .filter(|fence| fence.lock.is_empty())
+        .map(|fence| Fence { changesource: fence.changesource_id, token: fence.token })
 }
 
-fn item(listed: &state::Listed<'_>) -> v1::StateItem {
+fn item(listed: &values::Listed<'_>) -> v1::StateItem {
     v1::StateItem {
         name: listed.name.clone(),
         value: listed.value.to_vec(),
@@ -42,7 +45,7 @@ impl Calls {
             return Ok((value.to_vec(), true));
         }
         let state = self.read(metadata, None).await?;
-        let found = self.checked(state::get(&state, namespace, object, name))?;
+        let found = self.checked(values::get(&state, namespace, object, name))?;
         Ok(found.map_or((Vec::new(), false), |found| (found.value.to_vec(), true)))
     }
 }
@@ -119,14 +122,14 @@ impl Service for Calls {
         let (name, class_name) = (request.name, request.class_name);
         // An object keeps its id for ever, so whoever knows it may say so.
         let here = self.0.applied.state();
-        let known = self.checked(state::object_id(&here, &namespace, &name, &class_name))?;
+        let known = self.checked(values::object_id(&here, &namespace, &name, &class_name))?;
         if let Some(object_id) = known {
             let header = Some(self.0.header_of(&here));
             return Ok(Response::new(v1::GetObjectIdResponse { header, object_id }));
         }
         if request.only_existing {
             let state = self.read(&metadata, request.read).await?;
-            let known = self.checked(state::object_id(&state, &namespace, &name, &class_name))?;
+            let known = self.checked(values::object_id(&state, &namespace, &name, &class_name))?;
             let revision = state.header().revision;
             let object_id =
                 known.ok_or_else(|| self.0.unknown_name(&class_name, &name, revision))?;
@@ -135,7 +138,7 @@ impl Service for Calls {
         }
         let command = Any::State(Command::GetObjectId { namespace, name, class_name });
         let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::State(state::Reply::ObjectId(object_id)) = reply else {
+        let Reply::State(values::Reply::ObjectId(object_id)) = reply else {
             return Err(foreign(&reply));
         };
         Ok(Response::new(v1::GetObjectIdResponse { header: Some(header), object_id }))
@@ -149,11 +152,11 @@ impl Service for Calls {
         let state = self.read(&metadata, request.read).await?;
         let namespace = namespace(request.namespace);
         let found =
-            self.checked(state::get(&state, &namespace, request.object_id, &request.name))?;
+            self.checked(values::get(&state, &namespace, request.object_id, &request.name))?;
         let header = Some(self.0.header_of(&state));
         Ok(Response::new(match found {
             None => v1::GetStateResponse { header, ..Default::default() },
-            Some(state::Found { value, mod_revision }) => {
+            Some(values::Found { value, mod_revision }) => {
                 v1::GetStateResponse { header, found: true, value: value.to_vec(), mod_revision }
             }
         }))
@@ -174,7 +177,7 @@ impl Service for Calls {
         let state = self.read(&metadata, request.read).await?;
         let namespace = namespace(request.namespace);
         let found =
-            self.checked(state::get_many(&state, &namespace, request.object_id, &request.names))?;
+            self.checked(values::get_many(&state, &namespace, request.object_id, &request.names))?;
         let found = found.ok_or_else(|| self.unknown_object(request.object_id, &state))?;
         let items = found.iter().map(item).collect();
         let header = Some(self.0.header_of(&state));
@@ -188,17 +191,18 @@ impl Service for Calls {
         let (metadata, _, request) = request.into_parts();
         let (namespace, object, name) =
             (namespace(request.namespace), request.object_id, request.name);
-        let command = Any::State(Command::Set {
+        let write = fenced::Write::State(Command::Set {
             namespace: namespace.clone(),
             object,
             name: name.clone(),
             value: request.value.into(),
             if_revision: request.if_revision,
-            fence: fence(request.fence),
+            fence: claim(request.fence.as_ref()),
             noted_revision: None,
         });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::State(state::Reply::Written { written, mod_revision, found, value }) = reply
+        let Answered { reply, header } =
+            self.write_under(&metadata, request.context, request.fence, write).await?;
+        let Reply::State(values::Reply::Written { written, mod_revision, found, value }) = reply
         else {
             return Err(foreign(&reply));
         };
@@ -220,16 +224,17 @@ impl Service for Calls {
         let (metadata, _, request) = request.into_parts();
         let (namespace, object, name) =
             (namespace(request.namespace), request.object_id, request.name);
-        let command = Any::State(Command::Create {
+        let write = fenced::Write::State(Command::Create {
             namespace: namespace.clone(),
             object,
             name: name.clone(),
             value: request.value.into(),
-            fence: fence(request.fence),
+            fence: claim(request.fence.as_ref()),
             token: request.token,
         });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::State(state::Reply::Created { created, mod_revision, value }) = reply else {
+        let Answered { reply, header } =
+            self.write_under(&metadata, request.context, request.fence, write).await?;
+        let Reply::State(values::Reply::Created { created, mod_revision, value }) = reply else {
             return Err(foreign(&reply));
         };
         let value = if created {
@@ -315,14 +320,15 @@ impl Service for Calls {
         request: Request<v1::DeleteStateRequest>,
     ) -> Result<Response<v1::DeleteStateResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let command = Any::State(Command::Delete {
+        let write = fenced::Write::State(Command::Delete {
             namespace: namespace(request.namespace),
             object: request.object_id,
             name: request.name,
-            fence: fence(request.fence),
+            fence: claim(request.fence.as_ref()),
         });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::State(state::Reply::Deleted(deleted)) = reply else {
+        let Answered { reply, header } =
+            self.write_under(&metadata, request.context, request.fence, write).await?;
+        let Reply::State(values::Reply::Deleted(deleted)) = reply else {
             return Err(foreign(&reply));
         };
         Ok(Response::new(v1::DeleteStateResponse { header: Some(header), deleted }))
@@ -334,21 +340,21 @@ impl Service for Calls {
     ) -> Result<Response<v1::EditStateResponse>, Status> {
         use v1::edit_state_request::Edit as Asked;
         let (metadata, _, request) = request.into_parts();
-        self.check_level(&metadata, level::EDITS).await?;
         let edit = match request.edit {
             Some(Asked::Add(added)) => Edit::Add(added),
             Some(Asked::Append(bytes)) => Edit::Append(bytes.into()),
             None => return Err(self.0.bad_request("edit: there is none".to_owned())),
         };
-        let command = Any::State(Command::Edit {
+        let write = fenced::Write::State(Command::Edit {
             namespace: namespace(request.namespace),
             object: request.object_id,
             name: request.name,
             edit,
-            fence: fence(request.fence),
+            fence: claim(request.fence.as_ref()),
         });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::State(state::Reply::Edited { mod_revision, length, sum }) = reply else {
+        let Answered { reply, header } =
+            self.write_under(&metadata, request.context, request.fence, write).await?;
+        let Reply::State(values::Reply::Edited { mod_revision, length, sum }) = reply else {
             return Err(foreign(&reply));
         };
         let header = Some(header);
@@ -364,7 +370,7 @@ impl Service for Calls {
         let namespace = namespace(request.namespace);
         let limit = page_limit(request.limit);
         let page =
-            self.checked(state::list_objects(&state, &namespace, request.after_object_id, limit))?;
+            self.checked(values::list_objects(&state, &namespace, request.after_object_id, limit))?;
         let objects = page.items.into_iter().map(|object| v1::ObjectItem {
             object_id: object.id,
             name: object.name,
@@ -386,7 +392,7 @@ impl Service for Calls {
         let namespace = namespace(request.namespace);
         let (object, after) = (request.object_id, request.after_name.as_str());
         let limit = page_limit(request.limit);
-        let page = self.checked(state::list(&state, &namespace, object, after, limit))?;
+        let page = self.checked(values::list(&state, &namespace, object, after, limit))?;
         let page = page.ok_or_else(|| self.unknown_object(object, &state))?;
         Ok(Response::new(v1::ListStateResponse {
             header: Some(self.0.header_of(&state)),

@@ -1,28 +1,42 @@
 //! The one map from what can go wrong to gRPC statuses.
 //!
 //! Every status carries an `ErrorInfo`: a stable reason, and metadata with `applied` (`no`, or
-//! `unknown` for a write that may have been carried out), the response header's fields, and the
-//! fields of the refusal. Clients decide by reason and `applied`, never by text.
+//! `unknown` for a write that may have been carried out), `reach` (what a `no` says about other copies
+//! of the call), the response header's fields, and the fields of the refusal. Clients decide by
+//! `applied` and `reach`, never by text; `common.proto` has the contract.
 
 use std::collections::HashMap;
 
-use holdfast_machine::{Refusal, RefusalKind};
+use holdfast_machine::{Reach, Refusal, RefusalKind};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::members;
-use crate::node::{Node, WriteFailed};
-use crate::propose::NotProposed;
+use crate::node::Node;
+use crate::propose::{NotProposed, WriteFailed};
+use crate::quota::NoRoom;
 use crate::read::ReadFailed;
-use crate::room::NoRoom;
 
 const DOMAIN: &str = "holdfast";
 
 /// Whether the call may have changed anything.
 #[derive(Clone, Copy)]
 enum Applied {
-    No,
+    /// No: it was refused.
+    No(Reach),
+    /// No: this node cannot carry it out now. Another node may, or this one later.
+    NotHere,
     Unknown,
+}
+
+impl Applied {
+    /// For a call outside a session that was not carried out: no outcome is stored for it.
+    fn of(code: Code) -> Applied {
+        if code == Code::Unavailable {
+            return Applied::NotHere;
+        }
+        Applied::No(if code == Code::InvalidArgument { Reach::Request } else { Reach::Copy })
+    }
 }
 
 /// Why the node ended a watch.
@@ -66,7 +80,7 @@ impl Node {
             code,
             reason: refusal.reason(),
             message: refusal.to_string(),
-            applied: Applied::No,
+            applied: Applied::No(refusal.reach()),
             fields: refusal.fields(),
         };
         self.status(failure, revision)
@@ -78,7 +92,7 @@ impl Node {
             code: Code::InvalidArgument,
             reason: "BAD_REQUEST",
             message,
-            applied: Applied::No,
+            applied: Applied::No(Reach::Request),
             fields: Vec::new(),
         };
         self.status_here(failure)
@@ -94,7 +108,7 @@ impl Node {
                 "call is for cluster {named}, but this node belongs to cluster {own}; open a new \
                  session to use this cluster"
             ),
-            applied: Applied::No,
+            applied: Applied::NotHere,
             fields: Vec::new(),
         };
         self.status_here(failure)
@@ -108,7 +122,7 @@ impl Node {
             message: "some node runs an older release, which does not know this call; upgrade all \
                       nodes first"
                 .to_owned(),
-            applied: Applied::No,
+            applied: Applied::No(Reach::Copy),
             fields: Vec::new(),
         };
         self.status_here(failure)
@@ -120,7 +134,7 @@ impl Node {
             code: Code::NotFound,
             reason: "UNKNOWN_OBJECT",
             message: format!("object {class_name}/{name} does not exist"),
-            applied: Applied::No,
+            applied: Applied::No(Reach::Copy),
             fields: vec![("name", name.to_owned()), ("class_name", class_name.to_owned())],
         };
         self.status(failure, revision)
@@ -141,16 +155,18 @@ impl Node {
                 (Code::Unknown, "OUTCOME_UNKNOWN", message, Applied::Unknown)
             }
             WriteFailed::NotApplied { reason, message } => match reason {
-                NotProposed::NotLeader => (Code::Unavailable, "NO_LEADER", message, Applied::No),
-                NotProposed::Stopping => (Code::Unavailable, "STOPPING", message, Applied::No),
+                NotProposed::NotLeader => {
+                    (Code::Unavailable, "NO_LEADER", message, Applied::NotHere)
+                }
+                NotProposed::Stopping => (Code::Unavailable, "STOPPING", message, Applied::NotHere),
                 NotProposed::Overloaded => {
-                    (Code::ResourceExhausted, "OVERLOADED", message, Applied::No)
+                    (Code::ResourceExhausted, "OVERLOADED", message, Applied::NotHere)
                 }
                 NotProposed::NoRoom(NoRoom::Quota { .. }) => {
-                    (Code::ResourceExhausted, "QUOTA_FULL", message, Applied::No)
+                    (Code::ResourceExhausted, "QUOTA_FULL", message, Applied::No(Reach::Copy))
                 }
                 NotProposed::NoRoom(NoRoom::Disk { .. } | NoRoom::Inodes { .. }) => {
-                    (Code::ResourceExhausted, "DISK_FULL", message, Applied::No)
+                    (Code::ResourceExhausted, "DISK_FULL", message, Applied::No(Reach::Copy))
                 }
             },
         };
@@ -173,7 +189,7 @@ impl Node {
             ReadFailed::Stopping => (Code::Unavailable, "STOPPING", "this node is stopping"),
         };
         let message = message.to_owned();
-        let applied = Applied::No;
+        let applied = Applied::NotHere;
         self.status_here(Failure { code, reason, message, applied, fields: Vec::new() })
     }
 
@@ -209,7 +225,7 @@ impl Node {
             | members::Refused::EndpointTaken { .. }
             | members::Refused::OtherThere { .. }
             | members::Refused::NotThere(_)
-            | members::Refused::OldRelease(_) => Applied::No,
+            | members::Refused::OldRelease(_) => Applied::of(code),
         };
         let message = refused.to_string();
         self.status_here(Failure { code, reason, message, applied, fields: Vec::new() })
@@ -249,7 +265,7 @@ impl Node {
                 (Code::Unavailable, "STOPPING", message, Vec::new())
             }
         };
-        self.status_here(Failure { code, reason, message, applied: Applied::No, fields })
+        self.status_here(Failure { code, reason, message, applied: Applied::of(code), fields })
     }
 
     /// The status of a load that needs a body whose copy on this node is damaged. Clients ask
@@ -260,7 +276,7 @@ impl Node {
             code: Code::Unavailable,
             reason: "COPY_DAMAGED",
             message: format!("object {object} cannot be read on n{node}: {cause}"),
-            applied: Applied::No,
+            applied: Applied::NotHere,
             fields: vec![("object_id", object.to_string())],
         };
         self.status_here(failure)
@@ -272,7 +288,7 @@ impl Node {
             code: Code::ResourceExhausted,
             reason: "SLOW_READER",
             message: format!("the {what} was read too slowly and was closed; start it again"),
-            applied: Applied::No,
+            applied: Applied::No(Reach::Copy),
             fields: Vec::new(),
         };
         self.status_here(failure)
@@ -284,12 +300,17 @@ impl Node {
 
     fn status(&self, failure: Failure, revision: u64) -> Status {
         let header = self.header(revision);
-        let applied = match failure.applied {
-            Applied::No => "no",
-            Applied::Unknown => "unknown",
+        let (applied, reach) = match failure.applied {
+            Applied::No(Reach::Request) => ("no", "request"),
+            Applied::No(Reach::Outcome) => ("no", "outcome"),
+            Applied::No(Reach::Forgotten) => ("no", "forgotten"),
+            Applied::No(Reach::Copy) => ("no", "copy"),
+            Applied::NotHere => ("no", "node"),
+            Applied::Unknown => ("unknown", "copy"),
         };
         let mut metadata = HashMap::from([
             ("applied".to_owned(), applied.to_owned()),
+            ("reach".to_owned(), reach.to_owned()),
             ("cluster_id".to_owned(), header.cluster_id),
             ("node_id".to_owned(), header.node_id.to_string()),
             ("revision".to_owned(), header.revision.to_string()),

@@ -1,7 +1,7 @@
 //! The service `Stm`.
 
 use holdfast_machine::stm::{self, Codec, Comparison, Found, Listed, Write};
-use holdfast_machine::{Bytes, Command as Any, Field, Refusal, Reply, State, limits};
+use holdfast_machine::{Bytes, Field, Refusal, Reply, State, fenced, limits};
 use holdfast_proto::v1;
 use holdfast_proto::v1::stm_server::Stm as Service;
 use tonic::metadata::MetadataMap;
@@ -155,8 +155,12 @@ impl Service for Calls {
         let writes: Result<_, _> =
             writes.map(|(nth, write)| self.write_from_wire(nth, write)).collect();
         let command = stm::Command { namespace: namespace.clone(), comparisons, writes: writes? };
+        if request.fence.as_ref().is_some_and(|fence| fence.lock.is_empty()) {
+            return Err(self.0.bad_request("fence.lock is empty; name a lock".to_owned()));
+        }
+        let write = fenced::Write::Stm(command);
         let Answered { reply, header } =
-            self.write(&metadata, request.context, Any::Stm(command)).await?;
+            self.write_under(&metadata, request.context, request.fence, write).await?;
         let Reply::Stm(reply) = reply else { return Err(foreign(&reply)) };
         let (conflicts, conflicts_total) = match &reply {
             stm::Reply::Committed => (Vec::new(), 0),

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::Stream;
-use holdfast_machine::{Event, Fault, changesources, masters, objects, state, stm};
+use holdfast_machine::{Event, Fault, changesources, locks, masters, objects, stm, values};
 use holdfast_proto::v1;
 use holdfast_proto::v1::watch_server::Watch as Service;
 use tokio::sync::{mpsc, oneshot};
@@ -253,10 +253,12 @@ impl Filter {
         let passes = |what: &What| match (what, event) {
             (What::State(filter), Event::State(event)) => {
                 let (object, name) = match event {
-                    state::Event::ObjectCreated { object, .. } => (*object, ""),
-                    state::Event::Put { object, name, .. }
-                    | state::Event::Deleted { object, name, .. }
-                    | state::Event::CreatorChanged { object, name, .. } => (*object, name.as_str()),
+                    values::Event::ObjectCreated { object, .. } => (*object, ""),
+                    values::Event::Put { object, name, .. }
+                    | values::Event::Deleted { object, name, .. }
+                    | values::Event::CreatorChanged { object, name, .. } => {
+                        (*object, name.as_str())
+                    }
                 };
                 is(filter.object_id, object) && name.starts_with(&filter.name_prefix)
             }
@@ -271,32 +273,38 @@ impl Filter {
             (What::Variables(filter), Event::Variable(event)) => {
                 event.key.starts_with(&filter.key_prefix)
             }
+            (What::Locks(filter), Event::Lock(event)) => {
+                filter.name.is_empty() || filter.name == event.name
+            }
             (
                 What::State(_)
                 | What::Masters(_)
                 | What::Changesources(_)
                 | What::StoredObjects(_)
-                | What::Variables(_),
+                | What::Variables(_)
+                | What::Locks(_),
                 _,
             ) => false,
         };
-        event.namespace() == self.namespace && (self.any.is_empty() || self.any.iter().any(passes))
+        // Clients of older releases do not know locks.
+        let passes_all = self.any.is_empty() && !matches!(event, Event::Lock(_));
+        event.namespace() == self.namespace && (passes_all || self.any.iter().any(passes))
     }
 }
 
 fn to_wire(revision: u64, event: &Event) -> v1::WatchEvent {
     use v1::watch_event::Event as Wire;
     let event = match event.clone() {
-        Event::State(state::Event::ObjectCreated { object, name, class_name, .. }) => {
+        Event::State(values::Event::ObjectCreated { object, name, class_name, .. }) => {
             Wire::ObjectCreated(v1::ObjectCreated { object_id: object, name, class_name })
         }
-        Event::State(state::Event::Put { object, name, value, .. }) => {
+        Event::State(values::Event::Put { object, name, value, .. }) => {
             Wire::StatePut(v1::StatePut { object_id: object, name, value: value.to_vec() })
         }
-        Event::State(state::Event::Deleted { object, name, .. }) => {
+        Event::State(values::Event::Deleted { object, name, .. }) => {
             Wire::StateDeleted(v1::StateDeleted { object_id: object, name })
         }
-        Event::State(state::Event::CreatorChanged { object, name, token, .. }) => {
+        Event::State(values::Event::CreatorChanged { object, name, token, .. }) => {
             let token = token.unwrap_or(0);
             Wire::CreatorChanged(v1::CreatorChanged { object_id: object, name, token })
         }
@@ -332,6 +340,11 @@ fn to_wire(revision: u64, event: &Event) -> v1::WatchEvent {
         }
         Event::Variable(stm::Event { key, version, .. }) => {
             Wire::VariableChanged(v1::VariableChanged { key, version })
+        }
+        Event::Lock(locks::Event { name, slot, holder, .. }) => {
+            let (lease_id, token) = holder.unwrap_or((0, 0));
+            let slot = u32::try_from(slot).unwrap_or(u32::MAX);
+            Wire::LockChanged(v1::LockChanged { name, slot, lease_id, token })
         }
     };
     v1::WatchEvent { revision, event: Some(event) }

@@ -127,7 +127,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_machine::{Entry, LogPosition, Origin, Payload, Request, State, sessions, state};
+    use holdfast_machine::{Entry, LogPosition, Origin, Payload, Request, State, sessions, values};
 
     use super::*;
 
@@ -157,7 +157,7 @@ mod tests {
         fn create_object(&mut self, seq: u64) {
             let (namespace, class_name) = ("default".to_owned(), "Test".to_owned());
             let name = format!("object-{seq}");
-            let command = state::Command::GetObjectId { namespace, name, class_name };
+            let command = values::Command::GetObjectId { namespace, name, class_name };
             let origin = Some(Origin { session: 1, seq, first_incomplete: seq, resent: false });
             let command = holdfast_machine::Command::State(command);
             self.apply(vec![Request { origin, command }]);
@@ -194,7 +194,10 @@ mod tests {
         assert_eq!(fixture.numbers(0, 1), Ok((vec![2], 2)), "one at least");
         let run = fixture.history.behind(5, usize::MAX).expect("it is kept");
         let events = run.revisions[0].events().expect("they can be read");
-        assert!(matches!(events, [Event::State(state::Event::ObjectCreated { .. })]), "{events:?}");
+        assert!(
+            matches!(events, [Event::State(values::Event::ObjectCreated { .. })]),
+            "{events:?}"
+        );
     }
 
     // W2

@@ -135,7 +135,7 @@ impl Peers {
             let digest = remembered.into_iter().find(|(at, _)| *at == index);
             Ok(peer::DigestResponse {
                 digest: digest.map(|(_, digest)| bytes::Bytes::copy_from_slice(&digest)),
-                version: crate::agree::DIGEST_VERSION,
+                version: crate::digests::DIGEST_VERSION,
             })
         })
         .await

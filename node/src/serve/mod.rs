@@ -37,7 +37,7 @@ use crate::raft::network::Peers;
 use crate::raft::roster::Roster;
 use crate::runtime::watch;
 use crate::store::{DataDir, sync};
-use crate::{grpc, runtime, space};
+use crate::{disk_watch, grpc, runtime};
 
 /// Requests in flight on one client connection; more wait in the connection.
 const CALLS_PER_CONNECTION_MAX: usize = 256;
@@ -186,7 +186,7 @@ impl Running {
         if let Some(lost) = dir.forgot() {
             node.has_forgotten(lost);
         }
-        node.tasks.spawn(space::watch(Arc::clone(&node)));
+        node.tasks.spawn(disk_watch::watch(Arc::clone(&node)));
         node.alarms.follow_damage(&node.store, node.peers.own().node_id);
         Ok(Running { node })
     }

@@ -11,7 +11,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::World;
 use super::machines::Process;
 use crate::members::Refused;
-use crate::node::{Node, WriteFailed};
+use crate::node::Node;
+use crate::propose::WriteFailed;
 use crate::runtime;
 use crate::watch::{Step, Watch};
 

@@ -29,9 +29,7 @@ SILENCE = "no answer"
 FOREIGN = "FOREIGN_CLUSTER"
 """The reason reported of an endpoint that belongs to another cluster."""
 
-_HEADER_FIELDS = frozenset(
-    {"applied", "cluster_id", "node_id", "leader_id", "leader_endpoint", "revision", "term"}
-)
+_HEADER_FIELDS = {"applied", "reach", *Header.__dataclass_fields__}
 
 
 class Fate(enum.Enum):
@@ -48,7 +46,7 @@ class Fate(enum.Enum):
 
 
 class Reach(enum.Enum):
-    """How far a refusal reaches."""
+    """How far a refusal reaches, as the node says."""
 
     REQUEST = enum.auto()
     """Follows from the request alone: every copy of it is refused."""
@@ -62,17 +60,7 @@ class Reach(enum.Enum):
 
 
 _FORGOTTEN = frozenset({"SESSION_EXPIRED", "UNKNOWN_SESSION", "STALE_SEQ"})
-_OUTCOME = frozenset(
-    {
-        "TOO_MANY_CLAIMS",
-        "TOO_MANY_WAITERS",
-        "TOO_MANY_PLACES",
-        "TOO_MANY_MEMBERS",
-        "TOO_MANY_CREATORS",
-        "TOO_MANY_UPLOADS",
-        "UNISSUED_ID",
-    }
-)
+_REACHES = {reach.name.lower(): reach for reach in Reach}
 
 
 @dataclass(frozen=True)
@@ -86,6 +74,7 @@ class Answer:
     code: int = rpc.UNKNOWN
     fields: dict[str, str] = field(default_factory=dict)
     header: Header | None = None
+    reach: Reach = Reach.COPY
 
     def in_foreign_cluster(self, message: str) -> Answer:
         """What it is worth from a node of another cluster, which did nothing in ours."""
@@ -93,18 +82,6 @@ class Answer:
             return replace(self, message=message, header=None)
         fate = Fate.ELSEWHERE if self.fate == Fate.REFUSED else self.fate
         return Answer(fate, message, FOREIGN)
-
-    def reach(self) -> Reach:
-        """How far it reaches, if it is a refusal."""
-        if self.reason in _FORGOTTEN:
-            return Reach.FORGOTTEN
-        if self.reason in _OUTCOME:
-            return Reach.OUTCOME
-        if self.reason == "TRANSACTION_TOO_LARGE" or self.code == rpc.INVALID_ARGUMENT:
-            return Reach.REQUEST
-        if self.code in (rpc.NOT_FOUND, rpc.FAILED_PRECONDITION):
-            return Reach.OUTCOME
-        return Reach.COPY
 
     def error(self) -> Refused:
         """The error of a call that was refused with this."""
@@ -127,10 +104,22 @@ def read(status: Status) -> Answer:
     header = _header(info.metadata)
     if info.metadata.get("applied") != "no":
         return Answer(Fate.UNKNOWN, status.message, info.reason, status.code, header=header)
-    if status.code == rpc.UNAVAILABLE or info.reason in ("OVERLOADED", "OTHER_CLUSTER"):
+    said = info.metadata.get("reach", _unsaid_reach(info.reason, status.code))
+    if said == "node":
         return Answer(Fate.ELSEWHERE, status.message, info.reason, status.code, header=header)
     fields = {name: text for name, text in info.metadata.items() if name not in _HEADER_FIELDS}
-    return Answer(Fate.REFUSED, status.message, info.reason, status.code, fields, header)
+    reach = _REACHES.get(said, Reach.COPY)
+    return Answer(Fate.REFUSED, status.message, info.reason, status.code, fields, header, reach)
+
+
+def _unsaid_reach(reason: str, code: int) -> str:
+    """The reach that is safe to assume for a node of an older release, which names none."""
+    if code == rpc.UNAVAILABLE or reason in ("OVERLOADED", "OTHER_CLUSTER"):
+        return "node"
+    if reason in _FORGOTTEN:
+        return "forgotten"
+    is_stored = code in (rpc.INVALID_ARGUMENT, rpc.NOT_FOUND, rpc.FAILED_PRECONDITION)
+    return "outcome" if is_stored else "copy"
 
 
 def _read_bare(status: Status) -> Answer:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from holdfast._engine.deadline import Deadline
 
 if TYPE_CHECKING:
-    from holdfast._engine.calls import Call, Req, Res
+    from holdfast._call import Call, Req, Res
     from holdfast._engine.engine import Engine
 
 

@@ -368,7 +368,7 @@ class _Progress(Generic[R]):
             HoldfastError: it is certain that there is none.
         """
         # Nor can a copy do anything any more once the session is gone, or its whole cluster.
-        is_forgotten = self._refused is not None and self._refused[0].reach() == Reach.FORGOTTEN
+        is_forgotten = self._refused is not None and self._refused[0].reach == Reach.FORGOTTEN
         is_over = is_forgotten or self._is_astray
         if self._answered is not None and (self._undecided == 1 or is_over):
             return self._answered
@@ -388,7 +388,7 @@ class _Progress(Generic[R]):
         if self._refused is None:
             return
         said, was_resent = self._refused
-        reach = said.reach()
+        reach = said.reach
         holds_for_all = (
             self._kind == Kind.READ
             or reach == Reach.REQUEST

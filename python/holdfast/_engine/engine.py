@@ -13,12 +13,13 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from holdfast._engine import calls, task
-from holdfast._engine.calls import Req, Res
+from holdfast._call import Req, Res
+from holdfast._engine import task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.pending import Pending
 from holdfast._engine.runtime import Runtime
 from holdfast._engine.stream import Exchange, Stream
+from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
 from holdfast.errors import HoldfastError, OtherCluster
 
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from concurrent.futures import Future
 
-    from holdfast._engine.calls import Call, ExchangeCall, StreamCall
+    from holdfast._call import Call, ExchangeCall, StreamCall
 
 __all__ = ["Engine", "Exchange", "Pending", "Stream"]
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Generic
 
+from holdfast._call import Req, Res
 from holdfast._engine import answer, task
-from holdfast._engine.calls import Req, Res
 from holdfast._engine.copies import Run
 from holdfast._engine.deadline import Deadline
 from holdfast.errors import Applied, HoldfastError, OutcomeUnknown, SessionExpired
@@ -20,7 +20,7 @@ from holdfast.errors import Applied, HoldfastError, OutcomeUnknown, SessionExpir
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from holdfast._engine.calls import Call
+    from holdfast._call import Call
     from holdfast._engine.runtime import Runtime
     from holdfast._engine.session import Seq
 

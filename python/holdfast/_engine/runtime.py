@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from holdfast._engine.calls import Call, ExchangeCall, Req, Res, StreamCall
+    from holdfast._call import Call, ExchangeCall, Req, Res, StreamCall
     from holdfast._engine.deadline import Deadline
     from holdfast._engine.endpoint import Link
     from holdfast._engine.session import Seq

@@ -28,9 +28,10 @@ from collections import deque
 from concurrent.futures import CancelledError, Future
 from typing import TYPE_CHECKING
 
-from holdfast._engine import boottime, calls, task
+from holdfast._engine import boottime, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.task import wait
+from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import KeepSessionRequest, OpenSessionRequest
 from holdfast._wire.common_pb2 import WriteContext
 from holdfast.errors import HoldfastError, NotApplied, OtherCluster, Unavailable
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from holdfast._engine.calls import Call, Req, Res
+    from holdfast._call import Call, Req, Res
 
     class Reader(Protocol):
         """Makes calls that may be repeated at will."""

@@ -9,16 +9,16 @@ from __future__ import annotations
 from concurrent.futures import CancelledError, Future
 from typing import TYPE_CHECKING, Generic
 
+from holdfast._call import Req, Res
 from holdfast._engine import answer, rpc, task
 from holdfast._engine.answer import Answer, Fate
-from holdfast._engine.calls import Req, Res
 from holdfast._engine.task import wait
 from holdfast.errors import Attempt, HoldfastError, Unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from holdfast._engine.calls import ExchangeCall, StreamCall
+    from holdfast._call import ExchangeCall, StreamCall
     from holdfast._engine.endpoint import Link
     from holdfast._engine.runtime import Runtime
 

@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
-from holdfast._engine import calls, rpc, task
+from holdfast._engine import rpc, task
 from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.task import wait
+from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import StatusRequest, StatusResponse
 from holdfast.errors import Refused
 

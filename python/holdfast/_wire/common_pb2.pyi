@@ -39,9 +39,11 @@ class ReadOptions(_message.Message):
     def __init__(self, local: bool = ...) -> None: ...
 
 class Fence(_message.Message):
-    __slots__ = ("changesource_id", "token")
+    __slots__ = ("changesource_id", "token", "lock")
     CHANGESOURCE_ID_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
+    LOCK_FIELD_NUMBER: _ClassVar[int]
     changesource_id: int
     token: int
-    def __init__(self, changesource_id: _Optional[int] = ..., token: _Optional[int] = ...) -> None: ...
+    lock: str
+    def __init__(self, changesource_id: _Optional[int] = ..., token: _Optional[int] = ..., lock: _Optional[str] = ...) -> None: ...

@@ -15,8 +15,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from holdfast import errors
-from holdfast._engine import calls
-from holdfast._wire import stm_pb2
+from holdfast._wire import calls, stm_pb2
 from holdfast.client import result_of
 
 from .errors import BusyRetry, ClusterReplaced, CommitUncertain, ConcurrentUpdate
@@ -26,6 +25,7 @@ from .value import Content, Variable, from_wire
 
 if TYPE_CHECKING:
     from holdfast._engine.engine import Pending
+    from holdfast.changesources import LockFence
 
 TRANSACTION_KEYS_MAX = 4096
 """The largest number of variables in a commit."""
@@ -109,7 +109,7 @@ class Plan:
         size = sum(map(len, self._comparisons)) + sum(map(len, self._writes)) + sum(sizes)
         _check("TRANSACTION_TOO_LARGE", "a transaction", "bytes", size, TRANSACTION_BYTES_MAX)
 
-    def to_wire(self, namespace: str) -> stm_pb2.CommitRequest:
+    def to_wire(self, namespace: str, fence: LockFence | None = None) -> stm_pb2.CommitRequest:
         """The request, without its number."""
         comparisons = (
             stm_pb2.Comparison(key=key, version=was.version, mod_revision=was.mod_revision)
@@ -121,7 +121,12 @@ class Plan:
             else stm_pb2.VariableWrite(key=key, delete=True)
             for key, content in sorted(self._writes.items(), key=_first)
         )
-        return stm_pb2.CommitRequest(namespace=namespace, comparisons=comparisons, writes=writes)
+        return stm_pb2.CommitRequest(
+            namespace=namespace,
+            comparisons=comparisons,
+            writes=writes,
+            fence=None if fence is None else fence.to_wire(),
+        )
 
 
 def _first(item: tuple[bytes, object]) -> bytes:
@@ -147,7 +152,7 @@ class Commit:
         self._budget = budget
         self._telling = plan.telling()
         self._clusters = plan.clusters
-        self._request = plan.to_wire(reader.client.namespace)
+        self._request = plan.to_wire(reader.client.namespace, reader.fence)
         # While it may be applied; of the process that began it.
         self._pending: Pending[stm_pb2.CommitRequest, stm_pb2.CommitResponse] | None = None
         self._pid = 0
@@ -225,7 +230,7 @@ class Commit:
         left = remaining(deadline)
         if self._pending is None:
             began = self._reader.client.engine.begin(
-                calls.STM_COMMIT,
+                calls.COMMIT,
                 self._request,
                 deadline=min(self._budget, left),
                 cluster=self._cluster,

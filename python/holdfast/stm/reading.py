@@ -5,8 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from holdfast._engine import calls
-from holdfast._wire import common_pb2, stm_pb2
+from holdfast._wire import calls, common_pb2, stm_pb2
 from holdfast.client import result_of
 
 from .value import from_wire
@@ -14,6 +13,7 @@ from .value import from_wire
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from holdfast.changesources import LockFence
     from holdfast.client import Client
 
     from .value import Variable
@@ -30,6 +30,8 @@ class Reader:
     def __init__(self, client: Client, *, allow_pickle: bool) -> None:
         self.client = client
         self.allow_pickle = allow_pickle
+        self.fence: LockFence | None = None
+        """The lock that whoever writes what was read must hold."""
 
     def get(
         self,
@@ -72,7 +74,7 @@ class Reader:
             only_versions=only_versions,
         )
         reading = self.client.engine.read(
-            calls.STM_GET, request, deadline=deadline, cluster=cluster, reach_within=budget
+            calls.GET_VARIABLES, request, deadline=deadline, cluster=cluster, reach_within=budget
         )
         response = result_of(reading)
         read_from = response.header.cluster_id
@@ -93,7 +95,7 @@ class Reader:
         request = stm_pb2.ListVariablesRequest(
             namespace=self.client.namespace, key_prefix=key_prefix, only_keys=only_keys
         )
-        stream = result_of(self.client.engine.stream(calls.STM_LIST, request))
+        stream = result_of(self.client.engine.stream(calls.LIST_VARIABLES, request))
         try:
             for response in stream:
                 cluster = response.header.cluster_id

@@ -23,6 +23,8 @@ from .value import Snapshot, Variable
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
+    from holdfast.changesources import LockFence
+
 T = TypeVar("T")
 
 BUDGET = 0.25
@@ -77,6 +79,16 @@ class Store:
         """Returns the same store with another choice of which copies a commit writes."""
         store = copy.copy(self)
         store._writes = writes
+        return store
+
+    def with_fence(self, fence: LockFence) -> Store:
+        """Returns the same store for the holder of a lock.
+
+        Its commits raise StaleFence if the lock is no longer held when they are applied.
+        """
+        store = copy.copy(self)
+        store._reader = copy.copy(self._reader)
+        store._reader.fence = fence
         return store
 
     def usevar(self, key: Key, islocked: bool = False) -> Value:  # noqa: ARG002

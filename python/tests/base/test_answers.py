@@ -6,56 +6,13 @@ import copy
 import pickle
 
 import pytest
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from holdfast import errors
 from holdfast._engine import answer, details, rpc
-from holdfast._engine.answer import Fate, Reach
+from holdfast._engine.answer import Fate
 from holdfast.errors import Applied, Attempt, Claimant, Header, HeldBy
+from tests.support.status import encoded_status
 
-
-def _encoded(code, reason, domain, metadata):
-    """An encoded ``google.rpc.Status``, made by protobuf itself."""
-    made = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("test.Status"))()
-    made.code, made.message = code, "what and why"
-    packed = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("test.ErrorInfo"))()
-    packed.reason, packed.domain = reason, domain
-    for name, text in metadata.items():
-        packed.metadata.add(key=name, value=text)
-    other = made.details.add()
-    other.type_url, other.value = "type.googleapis.com/google.rpc.DebugInfo", b"\x08\x01"
-    wrapped = made.details.add()
-    wrapped.type_url = "type.googleapis.com/google.rpc.ErrorInfo"
-    wrapped.value = packed.SerializeToString()
-    return made.SerializeToString()
-
-
-def _pool():
-    file = descriptor_pb2.FileDescriptorProto(name="test.proto", package="test", syntax="proto3")
-    kinds = descriptor_pb2.FieldDescriptorProto
-
-    def message(name, **fields):
-        made = file.message_type.add(name=name)
-        for number, (field, kind) in enumerate(fields.items(), 1):
-            is_many = isinstance(kind, str)
-            made.field.add(
-                name=field,
-                number=number,
-                label=kinds.LABEL_REPEATED if is_many else kinds.LABEL_OPTIONAL,
-                type=kinds.TYPE_MESSAGE if is_many else kind,
-                type_name=kind if is_many else None,
-            )
-
-    message("Any", type_url=kinds.TYPE_STRING, value=kinds.TYPE_BYTES)
-    message("Entry", key=kinds.TYPE_STRING, value=kinds.TYPE_STRING)
-    message("ErrorInfo", reason=9, domain=9, metadata=".test.Entry")
-    message("Status", code=kinds.TYPE_INT32, message=kinds.TYPE_STRING, details=".test.Any")
-    pool = descriptor_pool.DescriptorPool()
-    pool.Add(file)
-    return pool
-
-
-_POOL = _pool()
 _METADATA = {
     "cluster_id": "c",
     "node_id": "2",
@@ -69,50 +26,8 @@ _METADATA = {
 
 def _read(code, reason, domain="holdfast", applied="no"):
     metadata = _METADATA if applied is None else {**_METADATA, "applied": applied}
-    encoded = _encoded(code, reason, domain, metadata)
+    encoded = encoded_status(code, reason, domain, metadata)
     return answer.read(rpc.Status(code, "what and why", encoded))
-
-
-# The inverse of the node's map, reason by reason.
-@pytest.mark.parametrize(
-    ("code", "reason", "reach"),
-    [
-        (rpc.INVALID_ARGUMENT, "BAD_REQUEST", Reach.REQUEST),
-        (rpc.INVALID_ARGUMENT, "NAME_TOO_LONG", Reach.REQUEST),
-        (rpc.NOT_FOUND, "UNKNOWN_OBJECT", Reach.OUTCOME),
-        (rpc.FAILED_PRECONDITION, "LEASE_LOST", Reach.OUTCOME),
-        (rpc.FAILED_PRECONDITION, "STALE_FENCE", Reach.OUTCOME),
-        (rpc.RESOURCE_EXHAUSTED, "TOO_MANY_CLAIMS", Reach.OUTCOME),
-        (rpc.RESOURCE_EXHAUSTED, "TOO_MANY_WAITERS", Reach.OUTCOME),
-        (rpc.RESOURCE_EXHAUSTED, "TOO_MANY_PLACES", Reach.OUTCOME),
-        (rpc.RESOURCE_EXHAUSTED, "TOO_MANY_MEMBERS", Reach.OUTCOME),
-        (rpc.RESOURCE_EXHAUSTED, "TOO_MANY_CREATORS", Reach.OUTCOME),
-        (rpc.FAILED_PRECONDITION, "CHANGE_SOURCE_IN_USE", Reach.OUTCOME),
-        (rpc.FAILED_PRECONDITION, "CREATION_LOST", Reach.OUTCOME),
-        (rpc.FAILED_PRECONDITION, "VERSION_FROM_FUTURE", Reach.OUTCOME),
-        (rpc.INVALID_ARGUMENT, "UNISSUED_ID", Reach.OUTCOME),
-        (rpc.INVALID_ARGUMENT, "OBJECT_TOO_LARGE", Reach.REQUEST),
-        (rpc.NOT_FOUND, "UNKNOWN_UPLOAD", Reach.OUTCOME),
-        (rpc.RESOURCE_EXHAUSTED, "TOO_MANY_UPLOADS", Reach.OUTCOME),
-        (rpc.RESOURCE_EXHAUSTED, "TRANSACTION_TOO_LARGE", Reach.REQUEST),
-        (rpc.FAILED_PRECONDITION, "SESSION_EXPIRED", Reach.FORGOTTEN),
-        (rpc.FAILED_PRECONDITION, "STALE_SEQ", Reach.FORGOTTEN),
-        (rpc.RESOURCE_EXHAUSTED, "TOO_MANY_UNDECIDED", Reach.COPY),
-        (rpc.RESOURCE_EXHAUSTED, "TOO_MANY_SESSIONS", Reach.COPY),
-        (rpc.RESOURCE_EXHAUSTED, "QUOTA_FULL", Reach.COPY),
-        (rpc.RESOURCE_EXHAUSTED, "DISK_FULL", Reach.COPY),
-    ],
-)
-def test_every_reason_has_its_reach(code, reason, reach):
-    said = _read(code, reason)
-    assert said.fate == Fate.REFUSED
-    assert said.reach() == reach
-
-
-def test_node_that_cannot_carry_out_changes_nothing():
-    for reason in ("NO_LEADER", "STOPPING", "READ_FAILED", "CHANGE_IN_PROGRESS"):
-        assert _read(rpc.UNAVAILABLE, reason).fate == Fate.ELSEWHERE
-    assert _read(rpc.RESOURCE_EXHAUSTED, "OVERLOADED").fate == Fate.ELSEWHERE
 
 
 def test_only_applied_no_is_definite():
@@ -144,7 +59,7 @@ def test_header_and_fields_come_apart():
 
 # Whatever comes over the wire, damaged or not, is at worst no details.
 def test_damaged_details_are_no_details():
-    sound = _encoded(5, "UNKNOWN_OBJECT", "holdfast", {"applied": "no"})
+    sound = encoded_status(5, "UNKNOWN_OBJECT", "holdfast", {"applied": "no"})
     assert details.error_info(sound).reason == "UNKNOWN_OBJECT"
     for cut in range(len(sound)):
         found = details.error_info(sound[:cut])

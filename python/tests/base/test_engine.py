@@ -16,9 +16,9 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast import BadRequest, Client, NotApplied, OutcomeUnknown, SessionExpired, Unavailable
-from holdfast._engine import calls, rpc, task
+from holdfast._engine import rpc, task
 from holdfast._engine.session import UNDECIDED_MAX, Session
-from holdfast._wire import state_pb2
+from holdfast._wire import calls, state_pb2
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
 from holdfast._wire.state_pb2 import SetStateResponse
 from tests.support.cluster import wait_until
@@ -454,7 +454,8 @@ def test_program_ends_whatever_is_under_way(cluster):
     program = """if True:
         import sys
         from holdfast import Client
-        from holdfast._engine import calls, rpc, task
+        from holdfast._engine import rpc, task
+        from holdfast._wire import calls
         from holdfast._wire.state_pb2 import GetStateRequest
         from holdfast.instance import Instance
         client = Client(sys.argv[1])

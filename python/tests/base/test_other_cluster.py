@@ -7,9 +7,9 @@ import time
 import pytest
 
 from holdfast import Client, Compacted, LeaseLost, NotApplied, OtherCluster, OutcomeUnknown, Refused
-from holdfast._engine import calls, loop
+from holdfast._engine import loop
 from holdfast._engine.pool import ForeignClusterError, Pool
-from holdfast._wire import state_pb2
+from holdfast._wire import calls, state_pb2
 from holdfast.errors import Header
 from holdfast.instance import Instance
 from holdfast.lease import Loss

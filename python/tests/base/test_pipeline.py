@@ -8,8 +8,9 @@ import threading
 import pytest
 from h2.events import DataReceived, RequestReceived, StreamEnded
 
-from holdfast._engine import calls, loop, rpc
+from holdfast._engine import loop, rpc
 from holdfast._engine.endpoint import Link
+from holdfast._wire import calls
 from holdfast._wire.pipeline_pb2 import ExchangeRequest, ExchangeResponse, PipedAnswer
 from holdfast._wire.state_pb2 import GetStateRequest
 from tests.support.cluster import wait_until

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast._engine import calls
 from holdfast._engine.told import IDS_MAX, Told, ids_of
-from holdfast._wire import changesources_pb2, masters_pb2, state_pb2, watch_pb2
+from holdfast._wire import calls, changesources_pb2, masters_pb2, state_pb2, watch_pb2
 from holdfast._wire.common_pb2 import Fence, ResponseHeader
 
 

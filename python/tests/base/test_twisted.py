@@ -138,3 +138,17 @@ def test_users_get_plain_ints(run):
         check_plain(await client.changesources.find_id("source"), await client.masters.find_id("m"))
 
     run(check)
+
+
+# L1
+def test_lock_passes_to_the_next_holder_after_the_block(run):
+    async def main(client):
+        async with await client.locks.hold("job") as first:
+            waiting = client.locks.hold("job")
+            while not (await client.locks.get("job")).waiting:
+                assert not waiting.called
+        async with await waiting as second:
+            assert second.fence.token > first.fence.token
+        assert await client.locks.get("job") is None
+
+    run(main)

@@ -11,8 +11,9 @@ import time
 import pytest
 
 from holdfast import Applied, Unavailable
-from holdfast._engine import calls, task
+from holdfast._engine import task
 from holdfast._engine.engine import Engine
+from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
 from holdfast._wire.objects_pb2 import AbandonUploadRequest
 from holdfast.persistence import (

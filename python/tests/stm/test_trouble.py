@@ -18,7 +18,7 @@ from typing import Callable
 import pytest
 
 from holdfast import Client, OutcomeUnknown, Unavailable
-from holdfast._engine import calls
+from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
 from holdfast.stm import BusyRetry, CommitUncertain, Store, Transaction, Writes
 from tests.stm import workers

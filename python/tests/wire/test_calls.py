@@ -1,14 +1,14 @@
-"""The calls of the engine are those of the definitions: no generated stub says so."""
+"""The generated calls are those of the definitions."""
 
 from __future__ import annotations
 
 import pytest
 from google.protobuf import descriptor_pool
 
-from holdfast._engine import calls
-from holdfast._engine.calls import Call, ExchangeCall, StreamCall
+from holdfast._call import Call, ExchangeCall, StreamCall, _Rpc
+from holdfast._wire import calls
 
-NAMED = {name: call for name, call in vars(calls).items() if isinstance(call, calls._Rpc)}
+NAMED = {name: call for name, call in vars(calls).items() if isinstance(call, _Rpc)}
 STREAMS = {Call: (False, False), StreamCall: (False, True), ExchangeCall: (True, True)}
 
 
@@ -25,3 +25,8 @@ def test_a_call_is_as_it_is_defined(name: str) -> None:
 
 def test_no_call_is_named_twice() -> None:
     assert len({call.path for call in NAMED.values()}) == len(NAMED) > 0
+
+
+def test_the_definitions_say_what_is_pipelined() -> None:
+    assert calls.LIST_STATE.by_itself
+    assert not calls.SET_STATE.by_itself

@@ -189,7 +189,7 @@ impl Upload<'_> {
         let (send, requests) = mpsc::channel(WINDOW_PIECES);
         // The node may answer only once it has got something.
         self.fill(queue, &send);
-        let mut client = rpc::objects(connection.channel.clone());
+        let mut client = rpc::client!(objects_client::ObjectsClient, connection.channel.clone());
         let requests = rpc::meant_for(self.cluster.as_ref(), ReceiverStream::new(requests));
         let opening = client.upload(requests);
         let mut responses = match timely(opening).await {

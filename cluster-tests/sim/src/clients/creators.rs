@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_machine::{Command, state};
+use holdfast_machine::{Command, values};
 use holdfast_node::sim;
 
 use super::{Client, NAMESPACE};
@@ -13,7 +13,7 @@ const ROUND: Duration = Duration::from_millis(400);
 pub(super) async fn race(mut client: Client) {
     while client.goes_on() {
         let round = sim::now().as_millis() / ROUND.as_millis();
-        let command = state::Command::Create {
+        let command = values::Command::Create {
             namespace: NAMESPACE.to_owned(),
             object: client.shared.object,
             name: format!("create-{round}"),

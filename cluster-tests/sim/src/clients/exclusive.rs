@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use holdfast_machine::{Command, Reply, creators, state};
+use holdfast_machine::{Command, Reply, creators, values};
 use holdfast_node::sim;
 use rand::RngExt as _;
 
@@ -69,7 +69,7 @@ async fn take_part(client: &mut Client, name: String) -> Option<()> {
         }
         _ => {}
     }
-    let command = state::Command::Create {
+    let command = values::Command::Create {
         namespace: namespace(),
         object,
         name,

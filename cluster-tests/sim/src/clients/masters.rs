@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_machine::changesources::{self, Fence};
-use holdfast_machine::{Command, Refusal, Reply, masters, state};
+use holdfast_machine::{Command, Refusal, Reply, masters, values};
 use holdfast_node::sim;
 use rand::RngExt as _;
 
@@ -85,7 +85,7 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
                 return Some(());
             };
             let fence = Some(Fence { changesource: *changesource, token: *token });
-            let command = state::Command::Set {
+            let command = values::Command::Set {
                 namespace: namespace(),
                 object: client.shared.object,
                 name: format!("fenced-{changesource}"),
@@ -117,7 +117,7 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
     }
 }
 
-async fn keep_alive(client: &mut Client, lease: u64) -> Option<()> {
+pub(super) async fn keep_alive(client: &mut Client, lease: u64) -> Option<()> {
     let command = masters::Command::KeepAlive { namespace: NAMESPACE.to_owned(), lease };
     match client.write(Command::Masters(command)).await? {
         Ok(_) => Some(()),

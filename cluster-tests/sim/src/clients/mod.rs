@@ -3,6 +3,7 @@
 
 mod creators;
 mod exclusive;
+mod locks;
 mod masters;
 mod readers;
 pub(crate) mod stored;
@@ -82,6 +83,7 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
         shared.start(20 + number, random, masters::claim);
         shared.start(30 + number, random, watchers::watch);
         shared.start(60 + number, random, transactions::share);
+        shared.start(80 + number, random, locks::hold);
     }
     for number in 1..=2 {
         shared.start(40 + number, random, readers::read);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_machine::state;
+use holdfast_machine::values;
 use holdfast_node::sim;
 use rand::RngExt as _;
 
@@ -21,7 +21,7 @@ pub(super) async fn read(mut client: Client) {
         if let Ok(state) = client.shared.world.read(node, false, timeout).await {
             let mut items = BTreeMap::new();
             for name in (0..REGISTERS).map(register) {
-                let found = state::get(&state, NAMESPACE, object, &name).unwrap();
+                let found = values::get(&state, NAMESPACE, object, &name).unwrap();
                 if let Some(found) = found {
                     items.insert(name, (found.mod_revision, found.value.to_vec()));
                 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use holdfast_machine::{Command, state};
+use holdfast_machine::{Command, values};
 use rand::RngExt as _;
 
 use super::{Client, NAMESPACE};
@@ -21,7 +21,7 @@ pub(crate) fn register(number: usize) -> String {
 pub(super) async fn write(mut client: Client) {
     while client.goes_on() {
         let value = if client.random.random_bool(0.5) { SAME.to_owned() } else { client.unique() };
-        let command = state::Command::Set {
+        let command = values::Command::Set {
             namespace: NAMESPACE.to_owned(),
             object: client.shared.object,
             name: register(client.random.random_range(0..REGISTERS)),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_machine::{Command, Reply, state};
+use holdfast_machine::{Command, Reply, values};
 
 use crate::History;
 use crate::clients::NAMESPACE;
@@ -17,12 +17,12 @@ pub(super) fn check(history: &History) -> Vec<String> {
         };
         let (name, value, revision, is_mine) = match (command, reply) {
             (
-                state::Command::Set { name, value, .. },
-                state::Reply::Written { written, mod_revision, .. },
+                values::Command::Set { name, value, .. },
+                values::Reply::Written { written, mod_revision, .. },
             ) => (name, value, *mod_revision, *written),
             (
-                state::Command::Create { name, value, .. },
-                state::Reply::Created { created, mod_revision, .. },
+                values::Command::Create { name, value, .. },
+                values::Reply::Created { created, mod_revision, .. },
             ) => (name, value, *mod_revision, *created),
             _ => continue,
         };
@@ -34,7 +34,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     }
     for (node, state) in &history.ended.states {
         for (name, (revision, value)) in &newest {
-            let found = state::get(state, NAMESPACE, history.object, name).unwrap();
+            let found = values::get(state, NAMESPACE, history.object, name).unwrap();
             let is_there = found.is_some_and(|found| {
                 found.mod_revision > *revision
                     || (found.mod_revision == *revision && value.is_none_or(|v| v == found.value))

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_machine::{Command, Event, Reply, changesources, masters};
 
-use super::tenure::{Tenure, overlaps};
+use super::tenure::{Tenure, overlaps, relied_on, renewals};
 use crate::{Call, History};
 
 pub(super) fn check(history: &History) -> Vec<String> {
@@ -64,49 +64,6 @@ fn by_the_owners(history: &History) -> Vec<String> {
     }
     let broken = owned.iter().map(|(id, owned)| overlaps(&format!("source {id}"), "owners", owned));
     broken.flatten().collect()
-}
-
-/// An answer to who opened or renewed a lease.
-struct Renewal {
-    known: Duration,
-    /// When the lease is over without another one, by its holder's reckoning.
-    over: Duration,
-}
-
-fn renewals(history: &History) -> BTreeMap<u64, Vec<Renewal>> {
-    let mut renewals: BTreeMap<u64, Vec<Renewal>> = BTreeMap::new();
-    for (call, reply, _) in history.replies() {
-        let (Command::Masters(command), Reply::Masters(reply)) = (&call.command, reply) else {
-            continue;
-        };
-        let (lease, ttl_ms) = match (command, reply) {
-            (_, masters::Reply::Lease { lease, ttl_ms, .. }) => (*lease, *ttl_ms),
-            (
-                masters::Command::KeepAlive { lease, .. }
-                | masters::Command::KeepWithinGrace { lease, .. },
-                masters::Reply::Renewed { ttl_ms, .. },
-            ) => (*lease, *ttl_ms),
-            _ => continue,
-        };
-        let ttl = Duration::from_millis(ttl_ms);
-        let over = call.began + ttl.saturating_sub(ttl / 100 + Duration::from_millis(10));
-        renewals.entry(lease).or_default().push(Renewal { known: call.ended, over });
-    }
-    renewals
-}
-
-/// Until when a lease was relied on by one who was granted something at this time: it was renewed
-/// again and again, as long as each renewal was known in time.
-fn relied_on(renewals: &[Renewal], from: Duration) -> Duration {
-    let before = renewals.iter().filter(|renewal| renewal.known <= from);
-    let mut until = before.map(|renewal| renewal.over).max().unwrap_or_default();
-    for renewal in renewals.iter().filter(|renewal| renewal.known > from) {
-        if renewal.known > until {
-            break;
-        }
-        until = until.max(renewal.over);
-    }
-    until
 }
 
 /// When a client began to give a grant back, or to end its lease: closing it, or opening another one,

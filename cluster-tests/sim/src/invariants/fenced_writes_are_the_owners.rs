@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_machine::{Command, Event, Reply, changesources, state};
+use holdfast_machine::{Command, Event, Reply, changesources, values};
 
 use crate::History;
 
@@ -19,8 +19,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
     }
     let mut broken = Vec::new();
     for (call, reply, _) in history.replies() {
-        if let Command::State(state::Command::Set { fence: Some(fence), .. }) = &call.command
-            && let Reply::State(state::Reply::Written { written: true, mod_revision, .. }) = reply
+        if let Command::State(values::Command::Set { fence: Some(fence), .. }) = &call.command
+            && let Reply::State(values::Reply::Written { written: true, mod_revision, .. }) = reply
             && history.is_watched(*mod_revision)
             && history.is_watched(fence.token)
             && let Some(owners) = owners.get(&fence.changesource)

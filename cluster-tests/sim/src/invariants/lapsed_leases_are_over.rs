@@ -1,14 +1,14 @@
 //! M4: a lease whose deadline has passed is over, whether or not anything has cleared it away.
 //!
-//! While one node leads one term, the cluster clock runs on: a renewal that is sent more than the
-//! lease's time after the last one was answered comes too late.
+//! While one node leads one term and is ready, the cluster clock runs on: a renewal that is sent more than
+//! the lease's time after the last one was answered comes too late.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_machine::{Command, Reply, masters};
 
-use crate::History;
+use crate::{History, Led};
 
 pub(super) fn check(history: &History) -> Vec<String> {
     if !history.clocks_are_good {
@@ -45,13 +45,13 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// Whether one node led one term from before to after this time, and no later term had begun by then:
+/// Whether one node was the ready leader of one term from before to after this time, and no later term had begun by then:
 /// a leader that is cut off does not know that it leads no more.
 fn one_led(history: &History, from: Duration, to: Duration) -> bool {
-    let led = |(first, last): &(Duration, Duration)| *first <= from && *last >= to;
+    let led = |led: &Led| led.ready.is_some_and(|ready| ready <= from) && led.last >= to;
     let Some((lead, _)) = history.leads.iter().rfind(|(_, times)| led(times)) else {
         return false;
     };
     let begun = to + 2 * crate::LOOK_EVERY;
-    !history.leads.iter().any(|(other, (first, _))| other.term > lead.term && *first <= begun)
+    !history.leads.iter().any(|(other, led)| other.term > lead.term && led.first <= begun)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_history::{Call, Held, Op, Outcome, STEPS_MAX};
-use holdfast_machine::{Command, Reply, state};
+use holdfast_machine::{Command, Reply, values};
 
 use crate::{Answer, History};
 
@@ -42,10 +42,10 @@ fn micros(time: Duration) -> u64 {
 fn write(call: &crate::Call) -> Option<Call> {
     let Command::State(command) = &call.command else { return None };
     let (name, op) = match command {
-        state::Command::Set { name, value, fence: None, if_revision: None, .. } => {
+        values::Command::Set { name, value, fence: None, if_revision: None, .. } => {
             (name, Op::Set { value: Arc::clone(value) })
         }
-        state::Command::Create { name, value, fence: None, .. } => {
+        values::Command::Create { name, value, fence: None, .. } => {
             (name, Op::Create { value: Arc::clone(value) })
         }
         _ => return None,
@@ -61,19 +61,19 @@ fn write(call: &crate::Call) -> Option<Call> {
     Some(Call { client, key, invoked_us, op, outcome })
 }
 
-fn answer(revision: u64, reply: &state::Reply) -> Option<holdfast_history::Answer> {
+fn answer(revision: u64, reply: &values::Reply) -> Option<holdfast_history::Answer> {
     use holdfast_history::Answer as Told;
     Some(match reply {
-        state::Reply::Written { written: true, mod_revision, .. }
-        | state::Reply::Created { created: true, mod_revision, .. } => {
+        values::Reply::Written { written: true, mod_revision, .. }
+        | values::Reply::Created { created: true, mod_revision, .. } => {
             Told::Written { mod_revision: *mod_revision, revision }
         }
-        state::Reply::Written { mod_revision, value: Some(value), .. }
-        | state::Reply::Created { mod_revision, value: Some(value), .. } => Told::Lost {
+        values::Reply::Written { mod_revision, value: Some(value), .. }
+        | values::Reply::Created { mod_revision, value: Some(value), .. } => Told::Lost {
             held: Some(Held { value: Arc::clone(value), mod_revision: *mod_revision }),
             revision,
         },
-        state::Reply::Written { found: false, .. } => Told::Lost { held: None, revision },
+        values::Reply::Written { found: false, .. } => Told::Lost { held: None, revision },
         _ => return None,
     })
 }

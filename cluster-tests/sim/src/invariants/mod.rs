@@ -13,6 +13,7 @@ mod fences_rise;
 mod groups_are_one;
 mod lapsed_leases_are_over;
 mod linearizable;
+mod locks_have_their_slots;
 mod nodes_stay_up;
 mod one_creator_at_a_time;
 mod one_leader_a_term;
@@ -73,6 +74,7 @@ invariants![
     groups_are_one,
     lapsed_leases_are_over,
     linearizable,
+    locks_have_their_slots,
     nodes_stay_up,
     one_creator_at_a_time,
     one_leader_a_term,

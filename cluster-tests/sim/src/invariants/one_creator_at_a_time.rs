@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_machine::{Command, Reply, creators, state};
+use holdfast_machine::{Command, Reply, creators, values};
 
 use super::tenure::{Tenure, overlaps};
 use crate::History;
@@ -37,7 +37,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
 fn given_up(history: &History, token: u64) -> Duration {
     let ends = history.calls.iter().filter(|call| match &call.command {
         Command::Creators(creators::Command::Abandon { token: given, .. })
-        | Command::State(state::Command::Create { token: Some(given), .. }) => *given == token,
+        | Command::State(values::Command::Create { token: Some(given), .. }) => *given == token,
         _ => false,
     });
     ends.map(|call| call.began).min().unwrap_or(Duration::MAX)

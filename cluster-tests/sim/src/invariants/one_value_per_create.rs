@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_machine::{Command, Event, Reply, state};
+use holdfast_machine::{Command, Event, Reply, values};
 
 use crate::History;
 
@@ -11,7 +11,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let mut broken = Vec::new();
     for (revision, events) in history.events() {
         for event in events {
-            if let Event::State(state::Event::Put { name, value, .. }) = event
+            if let Event::State(values::Event::Put { name, value, .. }) = event
                 && (name.starts_with("create-") || name.starts_with("exclusive-"))
             {
                 seen.push((name, value, format!("who watched revision {revision}")));
@@ -20,10 +20,10 @@ pub(super) fn check(history: &History) -> Vec<String> {
     }
     let mut creators: BTreeMap<&str, usize> = BTreeMap::new();
     for (call, reply, _) in history.replies() {
-        let Command::State(state::Command::Create { name, value, .. }) = &call.command else {
+        let Command::State(values::Command::Create { name, value, .. }) = &call.command else {
             continue;
         };
-        let Reply::State(state::Reply::Created { created, value: present, .. }) = reply else {
+        let Reply::State(values::Reply::Created { created, value: present, .. }) = reply else {
             continue;
         };
         let who = format!("c{}", call.client);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_machine::{Command, Reply, state};
+use holdfast_machine::{Command, Reply, values};
 
 use crate::History;
 
@@ -41,8 +41,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
 fn items(history: &History) -> Vec<String> {
     let mut written: BTreeMap<&str, BTreeMap<u64, &[u8]>> = BTreeMap::new();
     for (call, reply, _) in history.replies() {
-        if let Command::State(state::Command::Set { name, value, .. }) = &call.command
-            && let Reply::State(state::Reply::Written { written: true, mod_revision, .. }) = reply
+        if let Command::State(values::Command::Set { name, value, .. }) = &call.command
+            && let Reply::State(values::Reply::Written { written: true, mod_revision, .. }) = reply
         {
             written.entry(name).or_default().insert(*mod_revision, value);
         }

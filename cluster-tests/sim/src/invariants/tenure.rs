@@ -1,6 +1,11 @@
 //! Rights that one client at a time may take itself to have, each under a token of its own.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use holdfast_machine::{Command, Reply, locks, masters};
+
+use crate::History;
 
 /// From when to when a client took itself to have a right.
 pub(super) struct Tenure {
@@ -29,4 +34,51 @@ impl std::fmt::Display for Tenure {
         let Tenure { client, token, from, until } = self;
         write!(f, "c{client} under {token} from {from:?} to {until:?}")
     }
+}
+
+/// An answer to who opened or renewed a lease.
+pub(super) struct Renewal {
+    known: Duration,
+    /// When the lease is over without another one, by its holder's reckoning.
+    over: Duration,
+}
+
+/// The renewals of all leases, by lease.
+pub(super) fn renewals(history: &History) -> BTreeMap<u64, Vec<Renewal>> {
+    let mut renewals: BTreeMap<u64, Vec<Renewal>> = BTreeMap::new();
+    for (call, reply, _) in history.replies() {
+        let (lease, ttl_ms) = match (&call.command, reply) {
+            (_, Reply::Masters(masters::Reply::Lease { lease, ttl_ms, .. })) => (*lease, *ttl_ms),
+            (
+                Command::Locks(locks::Command::OpenLease { ttl_ms, .. }),
+                Reply::Locks(locks::Reply::Lease { lease }),
+            ) => (*lease, *ttl_ms),
+            (
+                Command::Masters(
+                    masters::Command::KeepAlive { lease, .. }
+                    | masters::Command::KeepWithinGrace { lease, .. },
+                ),
+                Reply::Masters(masters::Reply::Renewed { ttl_ms, .. }),
+            ) => (*lease, *ttl_ms),
+            _ => continue,
+        };
+        let ttl = Duration::from_millis(ttl_ms);
+        let over = call.began + ttl.saturating_sub(ttl / 100 + Duration::from_millis(10));
+        renewals.entry(lease).or_default().push(Renewal { known: call.ended, over });
+    }
+    renewals
+}
+
+/// Until when a lease was relied on by one who was granted something at this time: it was renewed
+/// again and again, as long as each renewal was known in time.
+pub(super) fn relied_on(renewals: &[Renewal], from: Duration) -> Duration {
+    let before = renewals.iter().filter(|renewal| renewal.known <= from);
+    let mut until = before.map(|renewal| renewal.over).max().unwrap_or_default();
+    for renewal in renewals.iter().filter(|renewal| renewal.known > from) {
+        if renewal.known > until {
+            break;
+        }
+        until = until.max(renewal.over);
+    }
+    until
 }

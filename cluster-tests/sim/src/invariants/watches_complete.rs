@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_machine::{Command, Event, Reply, state};
+use holdfast_machine::{Command, Event, Reply, values};
 
 use crate::History;
 
@@ -53,9 +53,9 @@ fn acknowledged(history: &History) -> Vec<String> {
             continue;
         };
         let (
-            state::Command::Set { name, value, .. } | state::Command::Create { name, value, .. },
-            state::Reply::Written { written: true, mod_revision, .. }
-            | state::Reply::Created { created: true, mod_revision, .. },
+            values::Command::Set { name, value, .. } | values::Command::Create { name, value, .. },
+            values::Reply::Written { written: true, mod_revision, .. }
+            | values::Reply::Created { created: true, mod_revision, .. },
         ) = (command, reply)
         else {
             continue;
@@ -74,6 +74,6 @@ fn acknowledged(history: &History) -> Vec<String> {
 }
 
 fn puts(event: &Event, wanted: &str, wanted_value: &[u8]) -> bool {
-    matches!(event, Event::State(state::Event::Put { name, value, .. })
+    matches!(event, Event::State(values::Event::Put { name, value, .. })
         if name == wanted && **value == *wanted_value)
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_machine::{Command, Event, Reply, state};
+use holdfast_machine::{Command, Event, Reply, fenced, values};
 
 use crate::{Answer, History};
 
@@ -19,22 +19,29 @@ struct Writes {
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut writes: BTreeMap<(&str, &[u8]), Writes> = BTreeMap::new();
     for call in &history.calls {
-        let Command::State(
-            state::Command::Set { name, value, .. } | state::Command::Create { name, value, .. },
-        ) = &call.command
+        let (Command::State(command)
+        | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. })) =
+            &call.command
+        else {
+            continue;
+        };
+        let (values::Command::Set { name, value, .. }
+        | values::Command::Create { name, value, .. }) = command
         else {
             continue;
         };
         let writes = writes.entry((name, value)).or_default();
         match &call.answer {
             Answer::Reply {
-                reply:
-                    Reply::State(
-                        state::Reply::Written { written: true, mod_revision, .. }
-                        | state::Reply::Created { created: true, mod_revision, .. },
-                    ),
+                reply: Reply::State(reply) | Reply::Fenced(fenced::Reply::State(reply)),
                 ..
-            } => writes.told.push(*mod_revision),
+            } => {
+                if let values::Reply::Written { written: true, mod_revision, .. }
+                | values::Reply::Created { created: true, mod_revision, .. } = reply
+                {
+                    writes.told.push(*mod_revision);
+                }
+            }
             Answer::Unknown => writes.unknown += 1,
             _ => {}
         }
@@ -42,7 +49,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let mut broken = Vec::new();
     for (revision, events) in history.events() {
         for event in events {
-            let Event::State(state::Event::Put { name, value, .. }) = event else { continue };
+            let Event::State(values::Event::Put { name, value, .. }) = event else { continue };
             let Some(writes) = writes.get_mut(&(name.as_str(), &**value)) else {
                 let text = String::from_utf8_lossy(value);
                 if !text.is_empty() && name != "last" {

@@ -1,7 +1,8 @@
-//! Measures three Holdfast nodes beside three etcd nodes, taking turns, and prints a table in Markdown.
+//! Measures three Holdfast nodes beside three nodes of etcd or of another release, taking turns, and prints a
+//! table in Markdown.
 //!
-//! `holdfast-beside [SECONDS] [ROUNDS]`: each workload and number of clients is measured so often, for so many
-//! seconds on each of the two. The median of each is printed, and of the ratios within a round: whatever
+//! `holdfast-beside etcd|PROGRAM [SECONDS] [ROUNDS]`: each workload and number of clients is measured so often, for
+//! so many seconds on each of the two. The median of each is printed, and of the ratios within a round: whatever
 //! else a machine does slows both. Clients have a connection each, and those of etcd use its leader.
 
 mod etcd;
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use holdfast_client::State;
-use holdfast_cluster_tests::{Cluster, cpu_time};
+use holdfast_cluster_tests::{Cluster, Options, cpu_time};
 use tokio::task::JoinSet;
 
 use etcd::Etcd;
@@ -116,18 +117,26 @@ fn plus_one(old: Option<&[u8]>) -> u64 {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
+    let other = args.next().context("etcd, or the program of another release")?;
     let mut number = |default: u64| args.next().map_or(Ok(default), |text| text.parse::<u64>());
     let seconds = Duration::from_secs(number(3).context("SECONDS")?);
     let rounds = number(5).context("ROUNDS")?;
     anyhow::ensure!(rounds > 0, "ROUNDS: at least 1");
-    let etcd = Etcd::start().await?;
-    let version = etcd.version().to_owned();
-    let systems = [System::Holdfast(Box::new(Cluster::start_three().await?)), System::Etcd(etcd)];
-    println!("| operation | clients | Holdfast | {version} | ratio | Holdfast CPU | etcd CPU |");
+    let (version, other, measured) = if other == "etcd" {
+        let etcd = Etcd::start().await?;
+        (etcd.version().to_owned(), System::Etcd(etcd), &MEASURED[..])
+    } else {
+        let options = Options { program: Some(other.into()), ..Options::default() };
+        let cluster = Box::new(Cluster::start(3, options).await?);
+        // Every release has puts.
+        ("other release".to_owned(), System::Holdfast(cluster), &MEASURED[..1])
+    };
+    let systems = [System::Holdfast(Box::new(Cluster::start_three().await?)), other];
+    println!("| operation | clients | Holdfast | {version} | ratio | Holdfast CPU | its CPU |");
     println!("|---|---|---|---|---|---|---|");
     // Keys of one measurement are new to the next.
     let mut first = 0;
-    for (workload, name, clients) in MEASURED {
+    for &(workload, name, clients) in measured {
         for clients in clients {
             let mut found = [Vec::new(), Vec::new()];
             for round in 0..rounds {
@@ -154,8 +163,10 @@ async fn main() -> anyhow::Result<()> {
             );
         }
     }
-    if let System::Holdfast(cluster) = &systems[0] {
-        cluster.finish().await?;
+    for system in &systems {
+        if let System::Holdfast(cluster) = system {
+            cluster.finish().await?;
+        }
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ from buildbot.db.changesources import (
 )
 from twisted.internet.defer import Deferred, fail
 
-from holdfast._engine import calls
+from holdfast._wire import calls
 from holdfast._wire import changesources_pb2 as wire
 from holdfast.buildbot.connectors.calls import Calls
 from holdfast.buildbot.connectors.claims import Claims, PlainClaims

@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 from buildbot.db.changesources import ChangeSourceAlreadyClaimedError
 from twisted.internet.defer import Deferred
 
-from holdfast._engine import calls
+from holdfast._wire import calls, masters_pb2
 from holdfast._wire import changesources_pb2 as wire
-from holdfast._wire import masters_pb2
 
 if TYPE_CHECKING:
     from holdfast.buildbot.connectors.calls import Calls

@@ -30,7 +30,7 @@ from buildbot.db.state import ObjDict, StateConnectorComponent
 from buildbot.util.lru import AsyncLRUCache
 from twisted.internet.defer import Deferred
 
-from holdfast._engine import calls
+from holdfast._wire import calls
 from holdfast._wire import state_pb2 as wire
 from holdfast._wire.common_pb2 import Fence
 from holdfast.buildbot.connectors.calls import Calls, Res

@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NoReturn
 
-from holdfast._engine.calls import Req, Res
+from holdfast._call import Req, Res
 from holdfast._engine.engine import Engine
 from holdfast._engine.runtime import header_of
 from holdfast.errors import (
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from holdfast._engine.calls import Call, StreamCall
+    from holdfast._call import Call, StreamCall
     from holdfast.persistence.cluster.location import Location
 
 

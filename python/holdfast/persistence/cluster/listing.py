@@ -11,7 +11,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING
 
-from holdfast._engine import calls
+from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import HoldfastError
 from holdfast.persistence.backend import Filter, Head

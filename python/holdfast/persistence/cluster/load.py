@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Callable
 
-from holdfast._engine import calls
+from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import HoldfastError
 from holdfast.persistence import ids

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from holdfast._engine import calls
+from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import HoldfastError, Refused
 from holdfast.persistence.cluster.link import Link

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, Callable
 
-from holdfast._engine import calls
+from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import HoldfastError
 from holdfast.persistence.backend import Backend, Filter, Head

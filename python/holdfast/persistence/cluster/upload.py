@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING
 
 from blake3 import blake3
 
-from holdfast._engine import calls
 from holdfast._engine.engine import Exchange
+from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import Applied, HoldfastError, NotApplied, Unavailable
 from holdfast.persistence.cluster.pieces import Chunk, Objects, Queue, plan

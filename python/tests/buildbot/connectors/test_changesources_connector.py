@@ -12,8 +12,7 @@ from buildbot.db.changesources import ChangeSourceAlreadyClaimedError, ChangeSou
 from twisted.internet.defer import Deferred, gatherResults, inlineCallbacks
 
 from holdfast import Client
-from holdfast._engine import calls
-from holdfast._wire import changesources_pb2, masters_pb2
+from holdfast._wire import calls, changesources_pb2, masters_pb2
 from holdfast.buildbot.connectors import ChangeSourcesConnector
 from holdfast.errors import HoldfastError
 from tests.buildbot.connectors.databases import (

@@ -15,8 +15,7 @@ from buildbot.db.state import StateConnectorComponent
 from twisted.internet.defer import Deferred, gatherResults, inlineCallbacks
 
 from holdfast import Client
-from holdfast._engine import calls
-from holdfast._wire import changesources_pb2, masters_pb2, state_pb2
+from holdfast._wire import calls, changesources_pb2, masters_pb2, state_pb2
 from holdfast._wire.common_pb2 import Fence
 from holdfast.buildbot.connectors import LOCAL_KEYS, ChangeSourcesConnector, StateConnector
 from holdfast.errors import BadRequest, HoldfastError, StaleFence

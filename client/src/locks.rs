@@ -1,0 +1,377 @@
+//! Locks: names that one program, or a few, may hold at a time.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::watch_event::Event;
+use holdfast_proto::v1::watch_filter::What;
+
+use crate::change_sources::Fence;
+use crate::client::Client;
+use crate::error::Error;
+use crate::lease::LeaseHolder;
+use crate::life::Loss;
+use crate::line::Thing;
+use crate::masters::Lease;
+
+/// How long a lock outlives its holder if the holder does not say.
+const TTL: Duration = Duration::from_secs(10);
+
+/// Locks of one namespace. Cloning is cheap.
+#[derive(Debug, Clone)]
+pub struct Locks {
+    client: Client,
+}
+
+/// How many can hold a lock at a time. All who use a lock must name the same slots.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Slots {
+    /// So many, from 1 to 1,024.
+    Count(u32),
+    /// One for each name. The names are all different.
+    Named(Vec<String>),
+}
+
+/// How a lock is held. Start from `LockOptions::default()`: one slot, 10 s.
+#[derive(Debug, Clone)]
+pub struct LockOptions {
+    /// How many can hold it.
+    pub slots: Slots,
+    /// How long the lock stays taken after its holder has died, 500 ms to 24 h.
+    pub ttl: Duration,
+}
+
+impl Default for LockOptions {
+    fn default() -> LockOptions {
+        LockOptions { slots: Slots::Count(1), ttl: TTL }
+    }
+}
+
+/// A lock that this program holds. A background task keeps it.
+///
+/// Dropping it stops that, and the lock is free when its ttl has passed; [`HeldLock::release`] frees it at
+/// once.
+#[derive(Debug)]
+pub struct HeldLock {
+    name: String,
+    grant: Grant,
+    lease: LeaseHolder,
+}
+
+/// A slot of a lock, as it was granted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Grant {
+    /// The fencing token. It rises with every grant of the lock.
+    pub token: u64,
+    /// The slot, from 0 on.
+    pub slot: u32,
+}
+
+/// A lock that is held or waited for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lock {
+    /// Its name.
+    pub name: String,
+    /// How many can hold it.
+    pub slots: Slots,
+    /// Who holds it.
+    pub holders: Vec<LockHolder>,
+    /// The leases that wait for it, in the order in which they will get it.
+    pub waiting: Vec<u64>,
+}
+
+/// Who holds a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LockHolder {
+    /// The grant.
+    pub grant: Grant,
+    /// The lease that holds it.
+    pub lease: u64,
+    /// Time until the lease expires, unless it is renewed.
+    pub remaining: Duration,
+}
+
+/// Proof that a lock is held, checked when a write is applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LockFence {
+    /// The name of the lock.
+    pub lock: String,
+    /// The token of the grant.
+    pub token: u64,
+}
+
+/// Any proof that a write can carry: a [`Fence`] of a change source, or a [`LockFence`].
+#[derive(Debug, Clone)]
+pub struct AnyFence(pub(crate) proto::Fence);
+
+impl From<Fence> for AnyFence {
+    fn from(fence: Fence) -> AnyFence {
+        AnyFence(fence.into())
+    }
+}
+
+impl From<LockFence> for AnyFence {
+    fn from(LockFence { lock, token }: LockFence) -> AnyFence {
+        AnyFence(proto::Fence { changesource_id: 0, token, lock })
+    }
+}
+
+impl Locks {
+    pub(crate) fn new(client: Client) -> Locks {
+        Locks { client }
+    }
+
+    /// Waits until the lock is free, first come, first served, and holds it. Dropping the future leaves the
+    /// line.
+    ///
+    /// # Errors
+    /// As for any write; refused as `OTHER_SLOTS` while the lock is in use with other slots, or as
+    /// `TOO_MANY_AT_LOCK`.
+    pub async fn hold(&self, name: &str, options: &LockOptions) -> Result<HeldLock, Error> {
+        let held = self.hold_unless(name, options, std::future::pending()).await?;
+        Ok(held.expect("the wait has no end"))
+    }
+
+    /// As [`Locks::hold`], but waits for so long at most, and not at all if `wait` is zero. Returns `None` if the
+    /// lock was not free within that time.
+    ///
+    /// # Errors
+    /// As [`Locks::hold`].
+    pub async fn try_hold(
+        &self,
+        name: &str,
+        options: &LockOptions,
+        wait: Duration,
+    ) -> Result<Option<HeldLock>, Error> {
+        self.hold_unless(name, options, tokio::time::sleep(wait)).await
+    }
+
+    /// As [`Locks::hold`], but stops waiting when `give_up` completes. It then leaves the line and returns
+    /// `None`. A lock that is free at once is granted in any case.
+    ///
+    /// # Errors
+    /// As [`Locks::hold`].
+    pub async fn hold_unless(
+        &self,
+        name: &str,
+        options: &LockOptions,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Option<HeldLock>, Error> {
+        let mut give_up = pin!(give_up);
+        loop {
+            let lease = LeaseHolder::open_for_locks(&self.client, options.ttl).await?;
+            let mut grant = lease.try_acquire(name, &options.slots).await;
+            if matches!(grant, Ok(None)) {
+                grant = tokio::select! {
+                    biased;
+                    () = &mut give_up => Ok(None),
+                    granted = lease.acquire(name, &options.slots) => granted.map(Some),
+                };
+            }
+            match grant {
+                Ok(Some(grant)) => {
+                    return Ok(Some(HeldLock { name: name.to_owned(), grant, lease }));
+                }
+                // Cut off or suspended for too long: to the end of the line.
+                Err(Error::LeaseLost { .. }) if (&mut give_up).now_or_never().is_none() => {}
+                Ok(None) | Err(Error::Refused { .. }) => {
+                    // The place in line goes with the lease, so that nobody waits for a caller that has gone.
+                    if let Err(error) = lease.close().await {
+                        tracing::debug!(%error, "the lease ends when its ttl has passed");
+                    }
+                    return grant.map(|_| None);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns a lock, or `None` if nobody holds it or waits for it. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn get(&self, name: &str) -> Result<Option<Lock>, Error> {
+        let (read, namespace) = (self.client.read_options(), self.namespace());
+        let request = proto::GetLockRequest { read, namespace, name: name.to_owned() };
+        Ok(self.client.read(request).await?.lock.map(Lock::from))
+    }
+
+    /// Lists the locks that are held or waited for, by name.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn list(&self) -> Result<Vec<Lock>, Error> {
+        let (mut locks, mut after_name) = (Vec::<Lock>::new(), String::new());
+        loop {
+            let (read, namespace) = (self.client.read_options(), self.namespace());
+            let request = proto::ListLocksRequest { read, namespace, after_name };
+            let page = self.client.read(request).await?;
+            locks.extend(page.locks.into_iter().map(Lock::from));
+            match locks.last() {
+                Some(last) if page.more => after_name = last.name.clone(),
+                Some(_) | None => return Ok(locks),
+            }
+        }
+    }
+
+    /// Frees the slot that is held under this token; returns whether there was one. The holder keeps its
+    /// lease, and learns of the loss only when a write under the token is refused.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn release(&self, name: &str, token: u64) -> Result<bool, Error> {
+        let (namespace, name) = (self.namespace(), name.to_owned());
+        let request = proto::ReleaseLockRequest { context: None, namespace, name, token };
+        Ok(self.client.write(request).await?.released)
+    }
+
+    pub(crate) async fn open_lease(&self, ttl: Duration) -> Result<Lease, Error> {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let request = proto::OpenLockLeaseRequest {
+            context: None,
+            namespace: self.namespace(),
+            ttl_ms,
+            grace_ms: 0,
+        };
+        let id = self.client.write(request).await?.lease_id;
+        Ok(Lease { id, master: 0, ttl: Duration::from_millis(ttl_ms) })
+    }
+
+    /// Asks for a lock; `Ok(None)` if no slot is free, and the lease is in line if it waits.
+    pub(crate) async fn acquire(
+        &self,
+        lease: u64,
+        name: &str,
+        slots: &Slots,
+        waits: bool,
+    ) -> Result<Option<Grant>, Error> {
+        use proto::acquire_response::Outcome;
+        let (slots, slot_names) = match slots {
+            Slots::Count(count) => (*count, Vec::new()),
+            Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
+        };
+        let request = proto::AcquireRequest {
+            context: None,
+            namespace: self.namespace(),
+            name: name.to_owned(),
+            lease_id: lease,
+            slots: Some(slots),
+            slot_names,
+            only_free: !waits,
+        };
+        let response = self.client.write(request).await?;
+        match response.outcome {
+            Some(Outcome::Granted(proto::LockGranted { token, slot })) => {
+                Ok(Some(Grant { token, slot }))
+            }
+            Some(Outcome::Waiting(_) | Outcome::Taken(_)) => Ok(None),
+            None => Err(Error::malformed("Acquire", response.header.as_ref())),
+        }
+    }
+
+    fn namespace(&self) -> String {
+        self.client.namespace().to_owned()
+    }
+}
+
+impl HeldLock {
+    /// The name of the lock.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The token and the slot.
+    #[must_use]
+    pub fn grant(&self) -> Grant {
+        self.grant
+    }
+
+    /// The proof for writes, such as [`State::set_fenced`](crate::State::set_fenced).
+    #[must_use]
+    pub fn fence(&self) -> LockFence {
+        LockFence { lock: self.name.clone(), token: self.grant.token }
+    }
+
+    /// The lease that holds it: it says in time when the lock is lost.
+    #[must_use]
+    pub fn lease(&self) -> &LeaseHolder {
+        &self.lease
+    }
+
+    /// Whether the lock is still held, as far as its lease tells. Only reads the clock and never waits.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.lease.is_live()
+    }
+
+    /// Waits until the lock is lost; see [`LeaseHolder::lost`].
+    pub async fn lost(&self) -> Loss {
+        self.lease.lost().await
+    }
+
+    /// Frees the lock at once. Stop everything that depends on it first.
+    ///
+    /// # Errors
+    /// As for any write: the lock is then free when its ttl has passed. [`Error::LeaseLost`] if it was already
+    /// lost.
+    pub async fn release(self) -> Result<(), Error> {
+        self.lease.close().await.map(drop)
+    }
+}
+
+/// A lock to wait for.
+pub(crate) struct Wanted {
+    pub(crate) name: String,
+    pub(crate) slots: Slots,
+}
+
+impl Thing for Wanted {
+    type Grant = Grant;
+
+    fn filter(&self) -> What {
+        What::Locks(proto::LockFilter { name: self.name.clone() })
+    }
+
+    fn is_grant(&self, lease: &Lease, event: &Event) -> bool {
+        matches!(event, Event::LockChanged(changed) if changed.lease_id == lease.id)
+    }
+
+    async fn ask(&self, client: &Client, lease: u64) -> Result<Option<Grant>, Error> {
+        client.locks().acquire(lease, &self.name, &self.slots, true).await
+    }
+
+    async fn leave(&self, client: &Client, lease: u64) -> Result<(), Error> {
+        let locks = client.locks();
+        let (namespace, name, lease_id) = (locks.namespace(), self.name.clone(), lease);
+        let request = proto::StopWaitingRequest { context: None, namespace, name, lease_id };
+        if !client.write(request).await?.waited
+            && let Some(found) = locks.get(&self.name).await?
+            && let Some(holder) = found.holders.iter().find(|holder| holder.lease == lease)
+        {
+            locks.release(&self.name, holder.grant.token).await?;
+        }
+        Ok(())
+    }
+}
+
+impl From<proto::Lock> for Lock {
+    fn from(lock: proto::Lock) -> Lock {
+        let holders = lock.holders.into_iter().map(|holder| LockHolder {
+            grant: Grant { token: holder.token, slot: holder.slot },
+            lease: holder.lease_id,
+            remaining: Duration::from_millis(holder.lease_remaining_ms),
+        });
+        Lock {
+            name: lock.name,
+            holders: holders.collect(),
+            waiting: lock.waiting_lease_ids,
+            slots: match lock.slot_names.is_empty() {
+                true => Slots::Count(lock.slots),
+                false => Slots::Named(lock.slot_names),
+            },
+        }
+    }
+}

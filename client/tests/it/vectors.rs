@@ -1,0 +1,88 @@
+//! The scripts of `proto/vectors/outcomes.json`, which the Python client runs, too. // G4, G5
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_client::Error;
+use holdfast_proto::v1;
+use serde::Deserialize;
+use tonic::Status;
+
+use crate::fake::{Action, CLUSTER, Node, PATIENCE, client, status_with};
+
+/// The deadline of calls that go on until it has passed.
+const SHORT: Duration = Duration::from_millis(500);
+
+#[derive(Deserialize)]
+struct Vectors {
+    statuses: BTreeMap<String, Said>,
+    scripts: Vec<Script>,
+}
+
+#[derive(Clone, Deserialize)]
+struct Said {
+    code: i32,
+    reason: Option<String>,
+    #[serde(default)]
+    metadata: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+struct Script {
+    name: String,
+    call: String,
+    fates: Vec<String>,
+    outcome: String,
+    copies: Option<usize>,
+}
+
+impl Said {
+    fn status(&self) -> Status {
+        let Some(reason) = &self.reason else { return Status::new(self.code.into(), "foreign") };
+        let header = v1::ResponseHeader { cluster_id: CLUSTER.to_owned(), ..Default::default() };
+        let fields: Vec<_> = self.metadata.iter().map(|(name, text)| (&**name, &**text)).collect();
+        status_with(&header, self.code.into(), reason, &fields)
+    }
+}
+
+#[tokio::test]
+async fn every_script_ends_in_its_outcome() -> Result<(), serde_json::Error> {
+    let Vectors { statuses, scripts } =
+        serde_json::from_str(include_str!("../../../proto/vectors/outcomes.json"))?;
+    assert!(!scripts.is_empty());
+    for script in scripts {
+        run(script, statuses.clone()).await;
+    }
+    Ok(())
+}
+
+async fn run(script: Script, statuses: BTreeMap<String, Said>) {
+    let Script { name, call, fates, outcome, copies } = script;
+    let method = if call == "write" { "set_state" } else { "get_state" };
+    let (node, last) = (Node::start(1).await, fates.len() - 1);
+    node.script(move |seen| match fates[seen.earlier.min(last)].as_str() {
+        _ if seen.call != method => Action::Default,
+        "answer" => Action::Default,
+        "cut" => Action::Cut,
+        "silence" => Action::Hang,
+        status => Action::fail(statuses[status].status()),
+    });
+    let state = client(&[&node]).with_timeout(copies.map_or(SHORT, |_| PATIENCE)).state();
+    let error = match call.as_str() {
+        "write" => state.set(1, "key", "value").await.err(),
+        _ => state.get(1, "key").await.err(),
+    };
+    let reported = match &error {
+        None => "answered",
+        Some(Error::NotApplied { .. }) => "not applied",
+        Some(Error::OutcomeUnknown { .. }) => "unknown",
+        Some(Error::Unavailable { .. }) => "unavailable",
+        Some(refused) => refused.reason().unwrap_or_default(),
+    };
+    assert_eq!(reported, outcome, "{name}: {error:?}");
+    let seen = node.seen(method);
+    assert!(copies.map_or(seen.len() > last, |copies| seen.len() == copies), "{name}: {seen:?}");
+    for (nth, context) in seen.iter().filter_map(|copy| copy.context).enumerate() {
+        assert_eq!((context.session_id, context.seq, context.resent), (100, 1, nth > 0), "{name}");
+    }
+}

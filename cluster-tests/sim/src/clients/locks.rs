@@ -1,0 +1,87 @@
+//! Clients that take locks with one slot and with more, and write under them: most behave, some fall silent
+//! and write all the same (L1, L2).
+
+use std::time::Duration;
+
+use holdfast_machine::locks::Slots;
+use holdfast_machine::{Command, Reply, fenced, locks, masters, values};
+use holdfast_node::sim;
+use rand::RngExt as _;
+
+use super::masters::keep_alive;
+use super::{Client, NAMESPACE};
+
+const LOCKS: [(&str, u64); 2] = [("one", 1), ("two", 2)];
+
+pub(super) async fn hold(mut client: Client) {
+    while client.goes_on() {
+        // Whoever has lost its lock, or does not know, begins again.
+        let _ = take(&mut client).await;
+        client.pause(Duration::from_millis(200)).await;
+    }
+}
+
+async fn take(client: &mut Client) -> Option<()> {
+    let ttl_ms = client.random.random_range(500..2500);
+    let (namespace, ttl) = (NAMESPACE.to_owned(), Duration::from_millis(ttl_ms));
+    let open = Command::Locks(locks::Command::OpenLease { namespace, ttl_ms, grace_ms: 0 });
+    let opened = client.write(open).await?;
+    let Ok(Reply::Locks(locks::Reply::Lease { lease })) = opened else { return None };
+    let (name, slots) = LOCKS[client.random.random_range(0..LOCKS.len())];
+    let token = loop {
+        let acquire = locks::Command::Acquire {
+            namespace: NAMESPACE.to_owned(),
+            name: name.to_owned(),
+            slots: Slots::Count(slots),
+            lease,
+            waits: client.random.random_bool(0.8),
+        };
+        match client.write(Command::Locks(acquire)).await?.ok()? {
+            Reply::Locks(locks::Reply::Granted { token, .. }) => break token,
+            _ => client.pause(ttl / 5).await,
+        }
+        keep_alive(client, lease).await?;
+    };
+    for _ in 0..client.random.random_range(1..5) {
+        if client.random.random_bool(0.1) {
+            // Longer than the lease lasts, and then as if nothing had been.
+            sim::sleep(ttl.mul_f64(client.random.random_range(0.9..2.0))).await;
+        } else {
+            client.pause(ttl / 5).await;
+            keep_alive(client, lease).await?;
+        }
+        // Refused if the lock is lost.
+        let _ = client.write(write(client, name, token)).await?;
+    }
+    let end = match client.random.random_range(0..10) {
+        // It dies.
+        0 => return None,
+        1..4 => {
+            let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
+            Command::Locks(locks::Command::Release { namespace, name, token })
+        }
+        _ => Command::Masters(masters::Command::CloseLease {
+            namespace: NAMESPACE.to_owned(),
+            lease,
+        }),
+    };
+    let _ = client.write(end).await?;
+    // Now and then it forgets that it gave the lock back.
+    if client.random.random_bool(0.3) {
+        let _ = client.write(write(client, name, token)).await?;
+    }
+    Some(())
+}
+
+fn write(client: &Client, name: &str, token: u64) -> Command {
+    let write = fenced::Write::State(values::Command::Set {
+        namespace: NAMESPACE.to_owned(),
+        object: client.shared.object,
+        name: format!("locked-{name}"),
+        value: client.unique().into_bytes().into(),
+        if_revision: None,
+        fence: None,
+        noted_revision: None,
+    });
+    Command::Fenced(fenced::Command { lock: name.to_owned(), token, write })
+}

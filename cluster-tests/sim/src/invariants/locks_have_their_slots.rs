@@ -1,0 +1,90 @@
+//! L1, L2: a slot of a lock has one holder at a time, also by the holders' own reckoning, and a write under a
+//! lock takes effect only while its grant stands.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_machine::{Command, Event, Reply, fenced, locks, masters, values};
+
+use super::tenure::{Tenure, overlaps, relied_on, renewals};
+use crate::{Call, History};
+
+pub(super) fn check(history: &History) -> Vec<String> {
+    let mut broken = slots(history);
+    broken.extend(writes(history));
+    broken
+}
+
+/// No slot was granted that the lock has not, and none to two at once.
+fn slots(history: &History) -> Vec<String> {
+    let (renewals, mut broken) = (renewals(history), Vec::new());
+    let mut held: BTreeMap<(&str, u64), Vec<Tenure>> = BTreeMap::new();
+    for (call, reply, _) in history.replies() {
+        let Command::Locks(locks::Command::Acquire { name, slots, lease, .. }) = &call.command
+        else {
+            continue;
+        };
+        let Reply::Locks(locks::Reply::Granted { token, slot }) = reply else { continue };
+        if *slot >= slots.count() {
+            broken.push(format!("c{} has slot {slot} of {name}, which has {slots}", call.client));
+        }
+        if let Some(renewals) = renewals.get(lease) {
+            let (client, token, from) = (call.client, *token, call.ended);
+            let until = relied_on(renewals, from).min(given_up(history, client, token, *lease));
+            held.entry((name, *slot)).or_default().push(Tenure { client, token, from, until });
+        }
+    }
+    if history.clocks_are_good {
+        broken.extend(held.iter().flat_map(|((name, slot), tenures)| {
+            overlaps(&format!("slot {slot} of {name}"), "holders", tenures)
+        }));
+    }
+    broken
+}
+
+/// When a client began to give a slot back, or to end its lease.
+fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duration {
+    let gives_up = |call: &&Call| match &call.command {
+        Command::Locks(locks::Command::Release { token: given, .. }) => *given == token,
+        Command::Masters(masters::Command::CloseLease { lease: closed, .. }) => *closed == lease,
+        _ => false,
+    };
+    let calls = history.calls.iter().filter(|call| call.client == client);
+    calls.filter(gives_up).map(|call| call.began).min().unwrap_or(Duration::MAX)
+}
+
+/// No write took effect after its grant was over.
+fn writes(history: &History) -> Vec<String> {
+    // The grants, and from when on they were over.
+    let mut slots: BTreeMap<(&str, u64), u64> = BTreeMap::new();
+    let mut over: BTreeMap<u64, u64> = BTreeMap::new();
+    for (revision, events) in history.events() {
+        for event in events {
+            let Event::Lock(locks::Event { name, slot, holder, .. }) = event else { continue };
+            let before = match holder {
+                Some((_, token)) => slots.insert((name, *slot), *token),
+                None => slots.remove(&(name.as_str(), *slot)),
+            };
+            if let Some(before) = before {
+                over.entry(before).or_insert(revision);
+            }
+        }
+    }
+    let mut broken = Vec::new();
+    for (call, reply, _) in history.replies() {
+        if let Command::Fenced(fenced::Command { lock, token, .. }) = &call.command
+            && let Reply::Fenced(fenced::Reply::State(values::Reply::Written {
+                written: true,
+                mod_revision,
+                ..
+            })) = reply
+            && over.get(token).is_some_and(|over| over < mod_revision)
+        {
+            broken.push(format!(
+                "c{} wrote under {token} of {lock} at revision {mod_revision}, which was over at {}",
+                call.client, over[token]
+            ));
+        }
+    }
+    broken
+}

@@ -1,0 +1,64 @@
+//! A leader stays the leader while something else takes all processors.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use holdfast_cluster_tests::{Cluster, is_full, report, scale};
+use tokio::time::Instant;
+
+const WRITERS: usize = 64;
+/// More than any cache holds: a compiler waits for memory, too.
+const WORK_BYTES: usize = 64 << 20;
+
+// N5
+#[tokio::test(flavor = "multi_thread")]
+async fn busy_processors_elect_nobody() -> anyhow::Result<()> {
+    let cluster = Arc::new(Cluster::start_three().await?);
+    let leader = cluster.leader().await?;
+    let term = cluster.status(leader).await?.header.term;
+    let object = cluster.client().state().get_object_id("busy", "Test").await?;
+    let until = Instant::now() + Duration::from_secs(scale(600, 10));
+
+    let is_over = Arc::new(AtomicBool::new(false));
+    let compilers: Vec<_> = (0..std::thread::available_parallelism()?.get())
+        .map(|_| {
+            let is_over = Arc::clone(&is_over);
+            std::thread::spawn(move || {
+                let mut work = vec![1_u8; WORK_BYTES];
+                while !is_over.load(Ordering::Relaxed) {
+                    let sum = blake3::hash(&work);
+                    work[..32].copy_from_slice(sum.as_bytes());
+                }
+            })
+        })
+        .collect();
+    let writers = (0..WRITERS).map(|writer| {
+        let state = cluster.client().state();
+        tokio::spawn(async move {
+            let (key, mut count) = (format!("writer-{writer}"), 0_u64);
+            while Instant::now() < until {
+                state.set(object, &key, count.to_string()).await?;
+                count += 1;
+            }
+            anyhow::Ok(count)
+        })
+    });
+    let mut writes = 0;
+    for writer in futures::future::join_all(writers).await {
+        writes += writer?.context("a write failed")?;
+    }
+    is_over.store(true, Ordering::Relaxed);
+    for compiler in compilers {
+        compiler.join().expect("it only counts");
+    }
+    let elections = cluster.status(cluster.leader().await?).await?.header.term - term;
+    report(
+        &format!("{WRITERS} writers beside other work on all processors"),
+        format!("{elections} elections during {writes} writes in {} s", scale(600, 10)),
+    );
+    // What else runs on a shared machine is not ours to judge.
+    ensure!(elections == 0 || !is_full(), "{elections} elections");
+    Arc::into_inner(cluster).context("all writers have ended")?.finish().await
+}

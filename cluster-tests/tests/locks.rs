@@ -1,0 +1,414 @@
+//! Locks: never more holders than slots, and no command outlives its lock.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use holdfast_client::BootTime;
+use holdfast_cluster_tests::{
+    Cluster, Ended, Options, Percentiles, Proxy, bound, holdfast, millis, report, scale,
+    serve_until_end, wait_for,
+};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tokio::time::Instant;
+
+/// Ends a test that hangs.
+const LONG: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_secs(2);
+/// Notes every 10 ms that it runs, until `$1` notes are written to `$0`. The clock is CLOCK_BOOTTIME.
+const NOTES: &str = r#"n=0
+while [ "$n" -lt "$1" ]; do
+  read -r up _ </proc/uptime
+  echo "$HOLDFAST_FENCE $HOLDFAST_SLOT $up" >>"$0"
+  sleep 0.01
+  n=$((n + 1))
+done"#;
+
+/// A running `holdfast lock`. Dropping it kills it; its command is ended by the guard.
+struct Holder(Child);
+
+impl Holder {
+    /// Takes a lock, and notes the time for so long as it has it.
+    fn start(
+        endpoints: &[String],
+        options: &[&str],
+        notes: &Path,
+        count: u32,
+        prelude: &str,
+    ) -> anyhow::Result<Holder> {
+        let mut command = Command::new(holdfast()?);
+        command.args(["lock", "--endpoints", &endpoints.join(",")]).args(options);
+        command.args(["--", "sh", "-c", &format!("{prelude}{NOTES}")]);
+        command.arg(notes).arg(count.to_string());
+        Ok(Holder(command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn()?))
+    }
+
+    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        Ok(kill_process(Pid::from_child(&self.0), signal)?)
+    }
+
+    async fn code(&mut self, within: Duration) -> anyhow::Result<Option<i32>> {
+        let child = std::sync::Mutex::new(&mut self.0);
+        let look = || async { child.lock().expect("only here").try_wait().transpose() };
+        Ok(wait_for("holdfast lock ends", within, look).await??.code())
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        // An error says that it has ended.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// When the command under a fence ran.
+#[derive(Debug, Clone)]
+struct Ran {
+    slot: String,
+    from: f64,
+    to: f64,
+}
+
+/// What the commands have noted, by fence.
+fn notes(path: &Path) -> anyhow::Result<BTreeMap<u64, Ran>> {
+    let mut all = BTreeMap::<u64, Ran>::new();
+    let text = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+        text => text?,
+    };
+    for line in text.lines() {
+        let mut words = line.split(' ');
+        let mut word = || words.next().with_context(|| format!("note {line:?}"));
+        let (fence, slot, at) = (word()?.parse()?, word()?.to_owned(), word()?.parse()?);
+        let ran = all.entry(fence).or_insert(Ran { slot: slot.clone(), from: at, to: at });
+        ensure!(
+            ran.slot == slot,
+            "fence {fence} was granted for the slots {slot} and {}",
+            ran.slot
+        );
+        ran.to = ran.to.max(at);
+    }
+    Ok(all)
+}
+
+/// The most commands that ran at one moment.
+fn most_at_once(ran: &BTreeMap<u64, Ran>) -> usize {
+    let at = |moment: f64| ran.values().filter(|r| r.from < moment && moment < r.to).count();
+    // The clock is read in hundredths of a second, so the ends of two may look the same.
+    ran.values().map(|r| at(r.from + 0.001)).max().unwrap_or(0)
+}
+
+fn run(cluster: &Cluster, args: &[&str]) -> anyhow::Result<Ended> {
+    let endpoints = cluster.endpoints().join(",");
+    serve_until_end(&[&["--endpoints", &endpoints], args].concat(), &[], LONG)
+}
+
+// L1 L2
+#[tokio::test(flavor = "multi_thread")]
+async fn command_runs_with_its_lock_and_its_exit_code_is_passed_on() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let says = "echo $HOLDFAST_LOCK $HOLDFAST_FENCE $HOLDFAST_SLOT; exit 7";
+    let ended = run(&cluster, &["lock", "nightly", "--", "sh", "-c", says])?;
+    let told: Vec<&str> = ended.stdout.split_whitespace().collect();
+    let [name, first, "0"] = told.as_slice() else { bail!("{ended:?}") };
+    ensure!(ended.code == Some(7) && *name == "nightly", "{ended:?}");
+    let ended = run(&cluster, &["lock", "kit", "--slot-names", "a,b", "--", "sh", "-c", says])?;
+    ensure!(ended.stdout.ends_with(" a\n"), "{ended:?}");
+
+    let notes_at = cluster.dir().join("notes");
+    let mut holder =
+        Holder::start(&cluster.endpoints(), &["nightly", "--slots", "2"], &notes_at, 100_000, "")?;
+    let (fence, _) =
+        wait_for("it holds the lock", LONG, || async { notes(&notes_at).ok()?.pop_first() })
+            .await?;
+    ensure!(fence > first.parse()?, "fence {fence} after {first}");
+    let shown = run(&cluster, &["lock", "show", "nightly", "-o", "json"])?;
+    let shown: Value = serde_json::from_str(&shown.stdout)?;
+    let held_under = shown["holders"][0]["fence"].as_str().context("a fence is text")?;
+    ensure!(shown["slots"] == 2 && held_under.parse() == Ok(fence), "{shown}");
+    let listed = run(&cluster, &["lock", "list"])?;
+    ensure!(listed.stdout.contains("nightly"), "{listed:?}");
+
+    // Other slots are a misunderstanding, and said so.
+    let refused = run(&cluster, &["lock", "nightly", "--", "true"])?;
+    ensure!(refused.code == Some(5) && refused.stderr.contains("has 2 slots"), "{refused:?}");
+    // A write under the fence counts while the lock is held.
+    let fence = format!("nightly:{fence}");
+    let write = ["state", "set", "nightly", "last", "1", "--lock", &fence];
+    let written = run(&cluster, &write)?;
+    ensure!(written.code == Some(0), "{written:?}");
+    holder.signal(Signal::TERM)?;
+    ensure!(holder.code(LONG).await? == Some(143));
+    let stale = run(&cluster, &write)?;
+    ensure!(stale.stderr.contains("error[stale-fence]"), "{stale:?}");
+    let free = run(&cluster, &["lock", "show", "nightly"])?;
+    ensure!(free.code == Some(1) && free.stderr.contains("error[absent]"), "{free:?}");
+    cluster.finish().await
+}
+
+// L1 L3
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let notes_at = cluster.dir().join("notes");
+    let options = ["deploy", "--ttl", "2s"];
+    let mut holder = Holder::start(&cluster.endpoints(), &options, &notes_at, 100_000, "")?;
+    wait_for("it holds the lock", LONG, || async { notes(&notes_at).ok()?.pop_first() }).await?;
+    for wait in ["0s", "200ms"] {
+        let taken = run(&cluster, &["lock", "deploy", "--wait", wait, "--", "true"])?;
+        ensure!(taken.code == Some(1) && taken.stderr.contains("error[lock-taken]"), "{taken:?}");
+    }
+    // A waiter that is interrupted leaves the queue at once, not when its ttl has passed.
+    let mut waiter =
+        Holder::start(&cluster.endpoints(), &["deploy", "--ttl", "60s"], &notes_at, 1, "")?;
+    let locks = cluster.client().locks();
+    let waiting = || async { locks.get("deploy").await.ok()??.waiting.pop() };
+    wait_for("it waits", LONG, waiting).await?;
+    waiter.signal(Signal::TERM)?;
+    ensure!(waiter.code(LONG).await? == Some(143) && waiting().await.is_none());
+    let released = run(&cluster, &["lock", "release", "deploy"])?;
+    ensure!(released.code == Some(0), "{released:?}");
+    let lost = holder.code(LONG).await?;
+    ensure!(lost.is_some_and(|code| code != 0), "the holder of a lost lock ended with {lost:?}");
+    // Nobody who gave up stands in the way.
+    let next = run(&cluster, &["lock", "deploy", "--wait", "0s", "--", "true"])?;
+    ensure!(next.code == Some(0), "{next:?}");
+    cluster.finish().await
+}
+
+/// What happens to a holder.
+#[derive(Debug, Clone, Copy)]
+enum Fate {
+    Killed,
+    Frozen,
+    CutOff,
+    /// Killed together with the reader of its error output, as in a pipeline or under cron.
+    KilledWithReader,
+    GuardKilled,
+    /// `pkill -9 -f holdfast`.
+    BothKilled,
+}
+
+const FATES: [Fate; 6] = [
+    Fate::Killed,
+    Fate::Frozen,
+    Fate::CutOff,
+    Fate::KilledWithReader,
+    Fate::GuardKilled,
+    Fate::BothKilled,
+];
+
+// L3 M5 M7
+#[tokio::test(flavor = "multi_thread")]
+async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
+    let mut took = Vec::new();
+    for round in 0..scale(24, FATES.len()) {
+        let fate = FATES[round % FATES.len()];
+        // In every other pass, commands ignore SIGTERM.
+        let trap = if (round / FATES.len()).is_multiple_of(2) { "trap '' TERM\n" } else { "" };
+        let prelude = &format!("{trap}echo $PPID >\"$0.guard\"\n");
+        let (name, notes_at) = (format!("job-{round}"), cluster.dir().join(format!("{round}")));
+        let proxy = Proxy::start(&cluster.endpoint(round % 3)).await?;
+        let options = [name.as_str(), "--ttl", "2s"];
+        let mut holder = Holder::start(&[proxy.address()], &options, &notes_at, 100_000, prelude)?;
+        wait_for("it holds the lock", LONG, || async { notes(&notes_at).ok()?.pop_first() })
+            .await?;
+        let mut next = Holder::start(&cluster.endpoints(), &options, &notes_at, 5, "")?;
+        wait_for("the next one waits", LONG, || async {
+            let lock = cluster.client().locks().get(&name).await.ok()??;
+            (lock.waiting.len() == 1).then_some(())
+        })
+        .await?;
+        // Anywhere between two renewals.
+        tokio::time::sleep(millis(rand::random_range(0..700))).await;
+        let guard = std::fs::read_to_string(notes_at.with_extension("guard"))?;
+        let guard = Pid::from_raw(guard.trim().parse()?).context("a process id")?;
+        let began = BootTime::now().since_boot();
+        match fate {
+            Fate::Killed => holder.signal(Signal::KILL)?,
+            Fate::Frozen => holder.signal(Signal::STOP)?,
+            Fate::CutOff => proxy.cut().await?,
+            Fate::KilledWithReader => {
+                drop(holder.0.stderr.take());
+                holder.signal(Signal::KILL)?;
+            }
+            Fate::GuardKilled => kill_process(guard, Signal::KILL)?,
+            Fate::BothKilled => {
+                holder.signal(Signal::KILL)?;
+                kill_process(guard, Signal::KILL)?;
+            }
+        }
+        ensure!(next.code(LONG).await? == Some(0));
+        let ran: Vec<Ran> = notes(&notes_at)?.into_values().collect();
+        let [first, second] = ran.as_slice() else { bail!("{fate:?}: {ran:?}") };
+        ensure!(first.to <= second.from, "{fate:?}: both ran: {ran:?}");
+        took.push(Duration::from_secs_f64((second.from - began.as_secs_f64()).max(0.0)));
+        if let Fate::Frozen = fate {
+            holder.signal(Signal::CONT)?;
+        }
+        if let Fate::Frozen | Fate::CutOff = fate {
+            let code = holder.code(LONG).await?;
+            ensure!(code == Some(5), "{fate:?}: the loss is reported with {code:?}");
+        }
+    }
+    let took = Percentiles::of(took);
+    report("holder of a lock killed, frozen or cut off, 2 s ttl: to the next command", &took);
+    // A quarter of a second as for change sources, and the start of a process.
+    ensure!(took.worst() <= TTL + bound(millis(500)), "{took}");
+    cluster.finish().await
+}
+
+/// Kills, freezes and cuts of holders, while nodes are killed, frozen and cut off.
+// L1 L2 L3
+#[tokio::test(flavor = "multi_thread")]
+async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
+    let cluster =
+        Cluster::start(3, Options { hide_endpoints: true, network: true, ..Options::default() })
+            .await?;
+    for slots in [1, 5] {
+        let notes_at = cluster.dir().join(format!("storm-{slots}"));
+        let mut proxies = Vec::new();
+        for endpoint in cluster.endpoints() {
+            proxies.push(Proxy::start(&endpoint).await?);
+        }
+        let until = Instant::now() + Duration::from_secs(scale(300, 8));
+        let workers = (0..scale(200, 12)).map(|worker| {
+            // Every third one can be cut off.
+            let endpoints = match worker % 3 {
+                0 => proxies.iter().map(Proxy::address).collect(),
+                _ => cluster.endpoints(),
+            };
+            work(endpoints, worker, slots, notes_at.clone(), until)
+        });
+        let (held, faults, cuts) = tokio::join!(
+            futures::future::join_all(workers),
+            trouble(&cluster, until),
+            cut(&proxies, until)
+        );
+        let (faults, cuts) = (faults?, cuts?);
+        let held = held.into_iter().collect::<anyhow::Result<Vec<usize>>>()?;
+        let least = held.iter().min().copied().unwrap_or(0);
+        ensure!(least > 0, "somebody never got the lock: {held:?}");
+        let ran = notes(&notes_at)?;
+        let most = most_at_once(&ran);
+        ensure!(most <= slots, "{most} commands ran at once");
+        let mut ends = BTreeMap::new();
+        let ended_by_guard = ran.values().filter(|ran| ran.to - ran.from > 0.5).count();
+        for (fence, now) in &ran {
+            let before = ends.insert(&now.slot, now.to).unwrap_or(0.0);
+            ensure!(before <= now.from, "the command before {fence} still ran in its slot");
+        }
+        report(
+            &format!("lock with {slots} slots, {} processes", held.len()),
+            format!(
+                "{} commands ({ended_by_guard} outlived their holder), at most {most} at once, each slot's fences rise; {faults} faults of nodes, {cuts} \
+                 cuts; the least lucky ran {least}",
+                ran.len()
+            ),
+        );
+    }
+    cluster.finish().await
+}
+
+/// Runs one command after the other; some are killed or frozen. Returns how many ended well.
+async fn work(
+    endpoints: Vec<String>,
+    worker: usize,
+    slots: usize,
+    notes_at: PathBuf,
+    until: Instant,
+) -> anyhow::Result<usize> {
+    let (name, slots) = (format!("storm-{slots}"), slots.to_string());
+    let options = [&name, "--ttl", "2s", "--slots", &slots];
+    // The command does it to the holder, the parent of its guard, as soon as it has the lock.
+    let to_holder = |signal| {
+        format!(
+            "read -r _ _ _ holder _ </proc/$PPID/stat\nkill -{signal} $holder\n: >\"$0.{worker}\"\n"
+        )
+    };
+    let hit = notes_at.with_extension(worker.to_string());
+    let mut done = 0;
+    while done == 0 || Instant::now() < until {
+        let fate = rand::random_range(0..scale(50, 16));
+        let (prelude, count) = match fate {
+            0 => (to_holder("KILL"), 100_000),
+            1 => (to_holder("STOP"), 100_000),
+            _ => (String::new(), 5),
+        };
+        let mut holder = Holder::start(&endpoints, &options, &notes_at, count, &prelude)?;
+        let moment = millis(rand::random_range(0..2000));
+        match fate {
+            0 | 1 => {
+                while std::fs::remove_file(&hit).is_err() && holder.0.try_wait()?.is_none() {
+                    tokio::time::sleep(millis(100)).await;
+                }
+                tokio::time::sleep(TTL + moment).await;
+                continue;
+            }
+            // These two mostly hit a waiter.
+            2 => {
+                tokio::time::sleep(moment).await;
+                continue;
+            }
+            3 => {
+                tokio::time::sleep(moment).await;
+                holder.signal(Signal::STOP)?;
+                tokio::time::sleep(TTL + moment).await;
+                holder.signal(Signal::CONT)?;
+            }
+            _ => {}
+        }
+        // It says so if it has lost the lock; then another one may have it.
+        done += usize::from(holder.code(scale(5, 2) * LONG).await? == Some(0));
+    }
+    Ok(done)
+}
+
+/// Kills, freezes or cuts off a node every few seconds; returns how often.
+async fn trouble(cluster: &Cluster, until: Instant) -> anyhow::Result<usize> {
+    let mut count = 0;
+    while Instant::now() < until {
+        let node =
+            if count % 2 == 0 { cluster.leader().await? } else { cluster.follower().await? };
+        let moment = millis(rand::random_range(200..1500));
+        if count % 3 == 2 {
+            cluster.partition(&[node]);
+            tokio::time::sleep(moment).await;
+            cluster.heal();
+        } else if rand::random() {
+            cluster.kill(node);
+            tokio::time::sleep(moment).await;
+            cluster.start_node(node)?;
+        } else {
+            cluster.pause(node)?;
+            tokio::time::sleep(moment).await;
+            cluster.resume(node)?;
+        }
+        count += 1;
+        cluster.settled().await?;
+        tokio::time::sleep(moment).await;
+    }
+    Ok(count)
+}
+
+/// Cuts the way through the proxies now and then; returns how often.
+async fn cut(proxies: &[Proxy], until: Instant) -> anyhow::Result<usize> {
+    let mut count = 0;
+    while Instant::now() < until {
+        tokio::time::sleep(millis(rand::random_range(1000..4000))).await;
+        for proxy in proxies {
+            proxy.cut().await?;
+        }
+        tokio::time::sleep(millis(rand::random_range(200..3000))).await;
+        for proxy in proxies {
+            proxy.heal().await?;
+        }
+        count += 1;
+    }
+    Ok(count)
+}

@@ -1,0 +1,205 @@
+//! The list of connectors, and everything that the machine does alike for each of them.
+//!
+//! A connector is a module with a `Command`, which implements [`Operation`], and a `Reply`. Its line in the
+//! list says what else the module has:
+//!
+//! | words | items of the module |
+//! |---|---|
+//! | `keeps rows` | `describe` and `audit`, for [`inspect`](crate::inspect) |
+//! | `serves queues` | `has_freed` and `serve_freed`, which grant free things to waiting leases |
+//! | `reports Name` | `Event`, `is_event` and `event`, for watches |
+//!
+//! Invariant: logs and sessions store the number of a connector, so it never changes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::apply::{import, sessions};
+use crate::connectors::ownership::{changesources, locks, masters};
+use crate::connectors::values::{self, creators};
+use crate::connectors::{fenced, objects, stm};
+use crate::ground::fault::{Fault, Stop};
+use crate::ground::level;
+use crate::ground::operation::{Context, Operation};
+use crate::ground::refusal::Refusal;
+use crate::ground::rows::Change;
+use crate::ground::table::{Described, Txn, View};
+
+connectors! {
+    /// Sessions themselves.
+    0 Session(sessions), keeps rows;
+    /// Object state.
+    1 State(values), keeps rows, reports State;
+    /// Masters and leases.
+    2 Masters(masters), keeps rows, reports Master;
+    /// Change sources and claims.
+    3 ChangeSources(changesources), keeps rows, serves queues, reports ChangeSource;
+    /// The right to create a value.
+    4 Creators(creators), keeps rows;
+    /// Rows from elsewhere.
+    5 Import(import);
+    /// Stored objects.
+    6 Objects(objects), keeps rows, reports StoredObject;
+    /// Variables.
+    7 Stm(stm), keeps rows, reports Variable;
+    /// The feature level.
+    8 Level(level);
+    /// Locks.
+    9 Locks(locks), keeps rows, serves queues, reports Lock;
+    /// Writes under a lock.
+    10 Fenced(fenced);
+}
+
+/// How the rows of a connector are inspected.
+pub(crate) struct Rows {
+    /// Spells a row; `None` if it belongs to another connector.
+    pub(crate) describe: fn(&[u8], Option<&[u8]>) -> Described,
+    /// Appends the invariants that the rows break, at this revision.
+    pub(crate) audit: fn(View<'_>, u64, &mut Vec<String>) -> Result<(), Fault>,
+}
+
+/// How the queues of a connector are served.
+pub(crate) struct Queues {
+    /// Whether something is free that a lease waits for.
+    pub(crate) has_freed: fn(View<'_>) -> Result<bool, Fault>,
+    /// Grants the first such thing, and returns the number of grants that this counts as.
+    pub(crate) serve_freed: fn(&mut Txn<'_>) -> Result<usize, Fault>,
+}
+
+macro_rules! connectors {
+    (rows of $module:ident) => { Rows { describe: $module::describe, audit: $module::audit } };
+    ($event:ident in $module:ident) => { $module::is_event };
+    (queues of $module:ident) => {
+        Queues { has_freed: $module::has_freed, serve_freed: $module::serve_freed }
+    };
+    ($(
+        $(#[$doc:meta])* $number:literal $name:ident($module:ident)
+        $(, keeps $rows:ident)? $(, serves $queues:ident)? $(, reports $event:ident)?;
+    )*) => {
+        // bincode stores a variant as its position.
+        const _: () = {
+            enum Position { $($name,)* }
+            $(assert!(Position::$name as u32 == $number, "a new connector comes last");)*
+        };
+
+        /// The connectors that keep rows.
+        pub(crate) const ROWS: &[Rows] = &[$($(connectors!($rows of $module),)?)*];
+        /// The connectors that have queues, in the order in which those are served.
+        pub(crate) const QUEUES: &[Queues] = &[$($(connectors!($queues of $module),)?)*];
+
+        /// What to do, by connector.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Command {
+            $($(#[$doc])* $name($module::Command),)*
+        }
+
+        /// What was done, by connector.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Reply {
+            $($(#[$doc])* $name($module::Reply),)*
+        }
+
+        /// Hands each question on to the connector.
+        impl Operation for Command {
+            type Reply = Reply;
+
+            fn validate(&self) -> Result<(), Refusal> {
+                match self { $(Command::$name(command) => command.validate(),)* }
+            }
+
+            fn level(&self) -> u32 {
+                match self { $(Command::$name(command) => command.level(),)* }
+            }
+
+            fn needs_session(&self) -> bool {
+                match self { $(Command::$name(command) => command.needs_session(),)* }
+            }
+
+            fn text_bytes(&self) -> usize {
+                match self { $(Command::$name(command) => command.text_bytes(),)* }
+            }
+
+            fn raises_revision(&self) -> bool {
+                match self { $(Command::$name(command) => command.raises_revision(),)* }
+            }
+
+            fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
+                match self { $(Command::$name(command) => command.growth(view),)* }
+            }
+
+            fn touches(&self, session: u64) -> Vec<Vec<u8>> {
+                match self { $(Command::$name(command) => command.touches(session),)* }
+            }
+
+            fn relies_on(&self, session: u64) -> Option<Vec<Vec<u8>>> {
+                match self { $(Command::$name(command) => command.relies_on(session),)* }
+            }
+
+            fn contends_for(&self) -> Option<Vec<u8>> {
+                match self { $(Command::$name(command) => command.contends_for(),)* }
+            }
+
+            fn known(&self, view: View<'_>, context: Context) -> Result<Option<Reply>, Stop> {
+                match self {
+                    $(Command::$name(command) => {
+                        Ok(command.known(view, context)?.map(Reply::$name))
+                    })*
+                }
+            }
+
+            fn is_final(reply: &Reply) -> bool {
+                match reply { $(Reply::$name(reply) => $module::Command::is_final(reply),)* }
+            }
+
+            fn lapsed_in_the_way(&self, view: View<'_>) -> Result<Option<u64>, Fault> {
+                match self { $(Command::$name(command) => command.lapsed_in_the_way(view),)* }
+            }
+
+            fn is_awaited(&self, view: View<'_>) -> Result<bool, Fault> {
+                match self { $(Command::$name(command) => command.is_awaited(view),)* }
+            }
+
+            fn serve(&self, txn: &mut Txn<'_>) -> Result<(), Fault> {
+                match self { $(Command::$name(command) => command.serve(txn),)* }
+            }
+
+            fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<Reply, Stop> {
+                match self {
+                    $(Command::$name(command) => command.apply(txn, context).map(Reply::$name),)*
+                }
+            }
+        }
+
+        /// What something is from a revision on, for watches.
+        ///
+        /// An event is read from the changed row alone, so every node makes the same events of the same
+        /// entries. Those of one revision are in the order of their keys, and each thing comes at most once.
+        /// That a lease has lapsed is an event of the step that clears it away.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum Event {
+            $($(#[doc = concat!("Of [`", stringify!($module), "`].")] $event($module::Event),)?)*
+        }
+
+        impl Event {
+            /// The namespace it is in.
+            pub fn namespace(&self) -> &str {
+                match self { $($(Event::$event(event) => event.namespace(),)?)* }
+            }
+        }
+
+        impl Change {
+            /// Whether it is an event, without reading the row.
+            pub fn is_event(&self) -> bool {
+                false $($(|| connectors!($event in $module)(&self.key))?)*
+            }
+
+            /// The event that it is; `None` for bookkeeping: sessions, indexes, counters, deadlines.
+            pub fn event(&self) -> Result<Option<Event>, Fault> {
+                $($(if let Some(event) = $module::event(&self.key, self.value.as_deref()) {
+                    return Ok(Some(Event::$event(event?)));
+                })?)*
+                Ok(None)
+            }
+        }
+    };
+}
+use connectors;

@@ -1,0 +1,345 @@
+//! The one function that changes the state.
+//!
+//! # Apply
+//!
+//! The entry must be the one that comes next. Blank and membership entries move only the header. An entry
+//! with commands first moves the clock, then ends leases that are due (at most
+//! [`LEASES_ENDED_PER_ENTRY_MAX`], each with all its claims), then rights to create (about
+//! [`CREATORS_EXPIRED_PER_ENTRY_MAX`]), then clears away expired sessions and what uploads have left behind
+//! (about [`LEFT_ROWS_PER_ENTRY_MAX`]), then runs its requests in order. A request that comes upon a lease which
+//! is due, but was beyond the bound, has it ended first, and one that comes upon committed objects has them
+//! settled. After whatever ends a claim, freed change sources go to those who wait for them, again up to a
+//! bound. Each grant, each ended lease, what an entry settles of each upload, and each request is a step of its own: it is kept whole or not at all,
+//! and it raises the revision by one if it changed rows. The bookkeeping of sessions does not, nor does a new
+//! feature level.
+//!
+//! # Invariants
+//!
+//! - Entries are applied in order, each once.
+
+use crate::apply::connectors::{Command, QUEUES, Reply};
+use crate::apply::entry::{Entry, Origin, Request, Response};
+use crate::apply::sessions;
+use crate::apply::sessions::Standing;
+use crate::connectors::objects::{self, uploads};
+use crate::connectors::ownership::{leases, masters};
+use crate::connectors::values::creators;
+use crate::ground::chunks::BodyChange;
+use crate::ground::fault::{Fault, Stop};
+use crate::ground::header::LogPosition;
+use crate::ground::level;
+use crate::ground::limits::{
+    CREATORS_EXPIRED_PER_ENTRY_MAX, GRANTS_PER_ENTRY_MAX, LEASES_ENDED_PER_ENTRY_MAX,
+    LEFT_ROWS_PER_ENTRY_MAX,
+};
+use crate::ground::operation::{Context, Operation as _};
+#[cfg(feature = "plant")]
+use crate::ground::plant;
+use crate::ground::refusal::Refusal;
+use crate::ground::rows::{Change, Kind, Made, State};
+
+/// What an entry carries.
+#[derive(Clone, Copy, Debug)]
+pub enum Payload<'a> {
+    /// Nothing; it opens a term.
+    Blank,
+    /// The members of the cluster, in the caller's encoding.
+    Membership(&'a [u8]),
+    /// Requests, or a tick.
+    Batch(&'a Entry),
+}
+
+/// What came of an entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// One for each request, in order.
+    pub responses: Vec<Response>,
+    /// All changed rows in the order in which they changed; a row can come more than once.
+    pub changes: Vec<Change>,
+    /// The bodies that came and went with these changes, in the order in which they did. To be kept and
+    /// forgotten together with them.
+    pub bodies: Vec<BodyChange>,
+}
+
+impl State {
+    /// When the next lease, right to create, session or upload may lapse, by the cluster clock; at or before the
+    /// present clock if one has lapsed and is yet to be cleared away, if a freed change source is yet to be
+    /// granted, or if a committed upload is yet to settle. The leader proposes a tick when that time comes.
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        // A row that cannot be read is due at once: the tick's apply meets it, and faults.
+        if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false)) {
+            return Some(0);
+        }
+        let lease = leases::first_deadline(self.view()).unwrap_or(Some((0, 0)));
+        let creator = creators::first_deadline(self.view()).unwrap_or(Some((0, 0)));
+        let session = sessions::first_check_ms(self.view()).unwrap_or(Some(0));
+        let deadlines = lease.into_iter().chain(creator).map(|(deadline_ms, _)| deadline_ms);
+        let upload = uploads::first_deadline(self.view()).unwrap_or(Some(0));
+        deadlines.chain(session).chain(upload).min()
+    }
+
+    /// Whether there is a lease, or somebody has the right to create, so that a leader has to keep the
+    /// clock going.
+    pub fn has_lease(&self) -> bool {
+        leases::first_deadline(self.view()).is_ok_and(|first| first.is_some())
+            || creators::first_deadline(self.view()).is_ok_and(|first| first.is_some())
+    }
+
+    /// The outcome that a session keeps for a write. None if there is none, or none that can be read.
+    pub fn replied(&self, origin: &Origin) -> Option<Response> {
+        sessions::outcome(self.view(), origin).ok().flatten()
+    }
+
+    /// Applies the next entry.
+    ///
+    /// After a fault the state is not that of any entry and must not be used.
+    pub fn apply(&mut self, at: LogPosition, payload: Payload<'_>) -> Result<Applied, Fault> {
+        self.header.check_next(at)?;
+        let mut applied = Applied::default();
+        match payload {
+            Payload::Blank => {}
+            Payload::Membership(members) => self.header.set_membership(at, members)?,
+            Payload::Batch(entry) => self.apply_entry(entry, &mut applied)?,
+        }
+        self.header.applied = Some(at);
+        Ok(applied)
+    }
+
+    fn apply_entry(&mut self, entry: &Entry, applied: &mut Applied) -> Result<(), Fault> {
+        self.header.clock_ms = self.header.clock_ms.max(entry.clock_ms);
+        #[cfg(feature = "plant")]
+        plant::begin_entry(self.header.revision);
+        let made = &mut Made { changes: &mut applied.changes, bodies: &mut applied.bodies };
+        for _ in 0..LEASES_ENDED_PER_ENTRY_MAX {
+            let Some(lease) = masters::first_lapsed(self.view())? else { break };
+            self.unrefused_step(entry.wall_ms, Kind::Write, made, |txn| {
+                masters::expire(txn, lease)
+            })?;
+        }
+        let mut expired = 0;
+        while expired < CREATORS_EXPIRED_PER_ENTRY_MAX
+            && let Some(first) = creators::first_lapsed(self.view())?
+        {
+            self.unrefused_step(entry.wall_ms, Kind::Write, made, |txn| {
+                expired += creators::expire(txn, first)?;
+                Ok(())
+            })?;
+        }
+        self.unrefused_step(entry.wall_ms, Kind::Bookkeeping, made, sessions::expire)?;
+        let mut left = LEFT_ROWS_PER_ENTRY_MAX;
+        while left > 0
+            && let Some(upload) = uploads::first_over(self.view())?
+        {
+            self.unrefused_step(entry.wall_ms, Kind::Write, made, |txn| {
+                uploads::clear(txn, upload, &mut left)
+            })?;
+        }
+        let mut grants = GRANTS_PER_ENTRY_MAX;
+        self.serve_freed(entry.wall_ms, &mut grants, made)?;
+        for request in &entry.requests {
+            let response = self.apply_request(entry.wall_ms, request, made)?;
+            applied.responses.push(response);
+            self.serve_freed(entry.wall_ms, &mut grants, made)?;
+        }
+        Ok(())
+    }
+
+    /// Grants freed things to the leases that wait for them, at most so many.
+    fn serve_freed(
+        &mut self,
+        wall_ms: u64,
+        at_most: &mut usize,
+        made: &mut Made<'_>,
+    ) -> Result<(), Fault> {
+        for queues in QUEUES {
+            while *at_most > 0 && (queues.has_freed)(self.view())? {
+                self.unrefused_step(wall_ms, Kind::Write, made, |txn| {
+                    *at_most = at_most.saturating_sub((queues.serve_freed)(txn)?);
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_request(
+        &mut self,
+        wall_ms: u64,
+        request: &Request,
+        made: &mut Made<'_>,
+    ) -> Result<Response, Fault> {
+        let Some(origin) = &request.origin else {
+            return self.run(wall_ms, 0, request, made);
+        };
+        if let Command::Session(_) = request.command {
+            return self.run(wall_ms, 0, request, made);
+        }
+        let session = match sessions::live(self.view(), origin.session) {
+            Ok(session) => session,
+            Err(Stop::Refused(refusal)) => return Ok(self.respond(Err(refusal))),
+            Err(Stop::Fault(fault)) => return Err(fault),
+        };
+        let (response, is_new) = match sessions::look_up(self.view(), origin, &session)? {
+            Standing::New => (self.run(wall_ms, origin.session, request, made)?, true),
+            Standing::Known(response) => (response, false),
+            Standing::Refused(refusal) => (self.respond(Err(refusal)), false),
+        };
+        self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
+            sessions::settle(txn, origin, session, is_new.then_some(&response))
+        })?;
+        Ok(response)
+    }
+
+    /// Runs a request, whatever its session knows of it.
+    fn run(
+        &mut self,
+        wall_ms: u64,
+        session: u64,
+        request: &Request,
+        made: &mut Made<'_>,
+    ) -> Result<Response, Fault> {
+        if let Err(refusal) = request.validate() {
+            return Ok(self.respond(Err(refusal)));
+        }
+        // In a step of its own, so that nothing passes from one owner to the next in one change.
+        while let Some(lease) = request.command.lapsed_in_the_way(self.view())? {
+            self.unrefused_step(wall_ms, Kind::Write, made, |txn| masters::expire(txn, lease))?;
+        }
+        while request.command.is_awaited(self.view())? {
+            self.unrefused_step(wall_ms, Kind::Write, made, |txn| request.command.serve(txn))?;
+        }
+        if let Command::Objects(command) = &request.command {
+            for (upload, ids) in objects::unsettled_in_the_way(self.view(), command)?.values() {
+                self.unrefused_step(wall_ms, Kind::Write, made, |txn| {
+                    uploads::settle(txn, *upload, ids)
+                })?;
+            }
+        }
+        let kind = match request.command.raises_revision() {
+            true => Kind::Write,
+            false => Kind::Bookkeeping,
+        };
+        let context = self.context(session);
+        let outcome = self.step(wall_ms, kind, made, |txn| request.command.apply(txn, context))?;
+        if let Ok(Reply::Level(level::Reply::Raised { level, .. })) = outcome {
+            self.header.level = level;
+        }
+        Ok(self.respond(outcome))
+    }
+
+    /// What a command of this session comes to.
+    pub(crate) fn context(&self, session: u64) -> Context {
+        Context { session, revision: self.header.revision, level: self.header.level }
+    }
+
+    fn respond(&self, outcome: Result<Reply, Refusal>) -> Response {
+        Response { revision: self.header.revision, outcome }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ground::encoding::CodecError;
+    use crate::ground::header::Header;
+    use crate::ground::{Bytes, header};
+
+    fn at(term: u64, index: u64) -> LogPosition {
+        LogPosition { term, index }
+    }
+
+    /// A state with a session and a lease's worth of rows.
+    fn some_state() -> State {
+        let mut state = State::new();
+        let open = sessions::Command::Open { idle_ms: 10_000 };
+        let requests = vec![Request { origin: None, command: Command::Session(open) }];
+        let entry = Entry { clock_ms: 5, wall_ms: 0, requests };
+        state.apply(at(1, 0), Payload::Batch(&entry)).expect("it is in order");
+        state
+    }
+
+    fn all_rows(state: &State) -> Vec<(Bytes, Bytes)> {
+        let rows = state.rows().map(|(key, value)| (key.clone(), value.clone()));
+        rows.chain([state.header_row()]).collect()
+    }
+
+    #[test]
+    fn entries_come_in_order() {
+        let mut state = State::new();
+        let missing = Fault::OutOfOrder { expected: 0, actual: 1 };
+        assert_eq!(state.apply(at(1, 1), Payload::Blank), Err(missing));
+        assert_eq!(state.apply(at(1, 0), Payload::Blank), Ok(Applied::default()));
+        let again = Fault::OutOfOrder { expected: 1, actual: 0 };
+        assert_eq!(state.apply(at(1, 0), Payload::Blank), Err(again));
+        let skipped = Fault::OutOfOrder { expected: 1, actual: 2 };
+        assert_eq!(state.apply(at(1, 2), Payload::Blank), Err(skipped));
+        assert_eq!(state.apply(at(3, 1), Payload::Blank), Ok(Applied::default()));
+        let back = Fault::TermWentBack { applied: 3, actual: 2 };
+        assert_eq!(state.apply(at(2, 2), Payload::Blank), Err(back));
+    }
+
+    #[test]
+    fn membership_moves_only_the_header() {
+        let mut state = some_state();
+        let before = state.clone();
+        state.apply(at(1, 1), Payload::Membership(b"members")).expect("it is in order");
+        let members = Bytes::from(b"members".as_slice());
+        assert_eq!(state.header().membership, Some((Some(at(1, 1)), members)));
+        assert_eq!(state.header().revision, before.header().revision);
+        assert_eq!(state.rows, before.rows);
+        assert_eq!(State::from_rows(all_rows(&state)), Ok(state));
+    }
+
+    #[test]
+    fn a_membership_beyond_its_limit_is_a_fault() {
+        let (allowed, actual) = (1 << 19, (1 << 19) + 1);
+        let mut state = State::new();
+        state.apply(at(1, 0), Payload::Membership(&vec![0; allowed])).expect("at the limit");
+        assert_eq!(State::from_rows([state.header_row()]), Ok(state.clone()));
+        let fault = state.apply(at(1, 1), Payload::Membership(&vec![0; actual]));
+        let source = CodecError::TooLong { actual, allowed };
+        assert_eq!(fault, Err(Fault::UnstorableRow { key: "00".to_owned(), source }));
+    }
+
+    #[test]
+    fn rows_that_are_not_the_headers_are_a_fault() {
+        let state = some_state();
+        let rows = all_rows(&state);
+        assert_eq!(State::from_rows(rows.clone()), Ok(state));
+        let is_mismatch =
+            |rows| matches!(State::from_rows(rows), Err(Fault::DigestMismatch { .. }));
+        assert!(is_mismatch(rows[1..].to_vec()), "a row is missing");
+        let mut flipped = rows.clone();
+        let mut value = flipped[0].1.to_vec();
+        value[1] ^= 1;
+        flipped[0].1 = value.into();
+        assert!(is_mismatch(flipped), "a bit is flipped");
+        let more = (Bytes::from([0x7f].as_slice()), Bytes::from([1].as_slice()));
+        assert!(is_mismatch(rows.iter().cloned().chain([more]).collect()), "a row is too many");
+        let headless = rows[..rows.len() - 1].to_vec();
+        assert_eq!(State::from_rows(headless), Err(Fault::NoHeader));
+    }
+
+    #[test]
+    fn a_header_that_cannot_be_read_is_a_fault() {
+        let key = Bytes::from(header::KEY.as_slice());
+        let source = CodecError::UnknownVersion { found: 9, known: 1 };
+        let fault = Err(Fault::CorruptRow { key: "00".to_owned(), source });
+        assert_eq!(State::from_rows([(key.clone(), [9].as_slice().into())]), fault);
+        let later = Header { level: level::KNOWN + 1, ..Header::first() };
+        let fault = Err(Fault::UnknownLevel { level: later.level, known: level::KNOWN });
+        assert_eq!(State::from_rows([(key, later.encode())]), fault);
+    }
+
+    #[test]
+    fn a_clone_is_a_snapshot() {
+        let mut state = some_state();
+        let snapshot = state.clone();
+        let rows = all_rows(&snapshot);
+        let entry = Entry { clock_ms: 50_000, wall_ms: 0, requests: vec![] };
+        let applied = state.apply(at(1, 1), Payload::Batch(&entry)).expect("it is in order");
+        assert!(!applied.changes.is_empty());
+        assert_ne!(state, snapshot);
+        assert_eq!(all_rows(&snapshot), rows);
+    }
+}

@@ -1,0 +1,109 @@
+//! Writes of values and variables that are carried out only while their writer holds a lock.
+//!
+//! # Model
+//!
+//! A write names a lock and the token of its grant. If that grant holds a slot when the write is applied, the write
+//! is carried out as if it came alone; else it is refused and changes nothing. So a holder that was taken
+//! for dead cannot overwrite the work of the next one.
+
+use serde::{Deserialize, Serialize};
+
+use crate::connectors::ownership::locks;
+use crate::connectors::{stm, values};
+use crate::ground::fault::{Fault, Stop};
+use crate::ground::level;
+use crate::ground::operation::{Context, Operation};
+use crate::ground::refusal::{Field, Refusal, check_name};
+use crate::ground::table::{Txn, View};
+
+/// A write under a lock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command {
+    /// The name of the lock, in the namespace of the write.
+    pub lock: String,
+    /// The token of the grant.
+    pub token: u64,
+    /// What to do.
+    pub write: Write,
+}
+
+/// What may be done under a lock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Write {
+    /// To object state.
+    State(values::Command),
+    /// To variables.
+    Stm(stm::Command),
+}
+
+/// What a write did: as without a lock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// To object state.
+    State(values::Reply),
+    /// To variables.
+    Stm(stm::Reply),
+}
+
+impl Command {
+    fn check(&self, view: View<'_>) -> Result<(), Stop> {
+        let namespace = match &self.write {
+            Write::State(command) => command.namespace(),
+            Write::Stm(command) => &command.namespace,
+        };
+        locks::check(view, namespace, &self.lock, self.token)
+    }
+}
+
+impl Operation for Command {
+    type Reply = Reply;
+
+    fn validate(&self) -> Result<(), Refusal> {
+        check_name(Field::Lock, &self.lock)?;
+        match &self.write {
+            Write::State(command) => command.validate(),
+            Write::Stm(command) => command.validate(),
+        }
+    }
+
+    fn level(&self) -> u32 {
+        level::LOCKS
+    }
+
+    fn text_bytes(&self) -> usize {
+        self.lock.len()
+            + match &self.write {
+                Write::State(command) => command.text_bytes(),
+                Write::Stm(command) => command.text_bytes(),
+            }
+    }
+
+    fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
+        match &self.write {
+            Write::State(command) => command.growth(view),
+            Write::Stm(command) => command.growth(view),
+        }
+    }
+
+    fn touches(&self, session: u64) -> Vec<Vec<u8>> {
+        match &self.write {
+            Write::State(command) => command.touches(session),
+            Write::Stm(command) => command.touches(session),
+        }
+    }
+
+    fn contends_for(&self) -> Option<Vec<u8>> {
+        match &self.write {
+            Write::State(command) => command.contends_for(),
+            Write::Stm(command) => command.contends_for(),
+        }
+    }
+
+    fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<Reply, Stop> {
+        self.check(txn.view())?;
+        match &self.write {
+            Write::State(command) => command.apply(txn, context).map(Reply::State),
+            Write::Stm(command) => command.apply(txn, context).map(Reply::Stm),
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Queues for what is owned under leases: whoever waits for a thing gets it in the order in which they came.
+//!
+//! # Model
+//!
+//! A place in a queue is a lease that waits for a thing, with a ticket: the revision at which it joined. When
+//! the thing becomes free and somebody waits for it, it is noted as freed; a step of its own then grants it to
+//! the first whose lease lives, with a revision, and so a fence, of its own. Each kind of thing has queues of its
+//! own; the code is the same.
+//!
+//! # Invariants
+//!
+//! - A lease has at most one place for each thing; a place goes with its lease.
+//! - A thing is noted as freed exactly while it is free and has a queue.
+//! - Nobody overtakes: before a command touches a freed thing, its queue is served.
+//!
+//! # What it leaves out
+//!
+//! Telling the one who waited: that is an event like any other grant.
+
+use std::fmt::Debug;
+
+use serde::{Deserialize, Serialize};
+
+use crate::connectors::ownership::leases;
+use crate::ground::encoding::{DecodeKey, EncodeKey};
+use crate::ground::fault::{Fault, Stop};
+use crate::ground::limits::{PLACES_PER_LEASE_MAX, WAITERS_PER_SOURCE_MAX};
+use crate::ground::refusal::Refusal;
+use crate::ground::table::{Described, Table, Txn, Value, View};
+
+/// The queues for change sources. A group has one, at its head.
+pub(crate) const SOURCES: Queues<i64> = Queues {
+    places: Table::new(0x43, "place"),
+    tickets: Table::new(0x44, "ticket"),
+    freed: Table::new(0x45, "freed"),
+    too_many_waiters: |source, actual, allowed| Refusal::TooManyWaiters {
+        changesource: *source,
+        actual,
+        allowed,
+    },
+    too_many_places: |lease, actual, allowed| Refusal::TooManyPlaces { lease, actual, allowed },
+};
+
+/// The queues for one kind of thing, which has keys of this type in a namespace.
+pub(crate) struct Queues<K> {
+    /// Places by namespace, thing and ticket.
+    pub(crate) places: Table<(String, K, u64), Place>,
+    /// Tickets by lease and thing.
+    pub(crate) tickets: Table<(u64, K), u64>,
+    /// Things that are free and waited for.
+    pub(crate) freed: Table<(String, K), ()>,
+    pub(crate) too_many_waiters: fn(&K, u64, u64) -> Refusal,
+    pub(crate) too_many_places: fn(u64, u64, u64) -> Refusal,
+}
+
+/// A place in a queue. Never changes.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Place {
+    lease: u64,
+}
+
+impl Value for Place {
+    const VERSION: u8 = 1;
+    type At<'a> = Place;
+}
+
+impl<K> Queues<K>
+where
+    K: DecodeKey + Debug + 'static,
+    for<'a> &'a K: EncodeKey<Owned = K>,
+{
+    /// Puts a lease into a queue, behind all others; it stays where it is if it waits already. Says how many
+    /// are ahead of it.
+    pub(crate) fn join(
+        &self,
+        txn: &mut Txn<'_>,
+        namespace: &str,
+        thing: &K,
+        lease: u64,
+    ) -> Result<u64, Stop> {
+        let queue: Vec<u64> = self
+            .places
+            .keys(txn.view(), (namespace, thing))
+            .map(|key| key.map(|(_, _, ticket)| ticket))
+            .collect::<Result<_, _>>()?;
+        if let Some(ticket) = self.tickets.get(txn.view(), (lease, thing))? {
+            return Ok(queue.iter().filter(|other| **other < ticket).count() as u64);
+        }
+        let actual = queue.len() as u64;
+        if actual >= WAITERS_PER_SOURCE_MAX {
+            let allowed = WAITERS_PER_SOURCE_MAX;
+            return Err((self.too_many_waiters)(thing, actual, allowed).into());
+        }
+        let places = self.tickets.keys(txn.view(), lease).count() as u64;
+        if places >= PLACES_PER_LEASE_MAX {
+            return Err((self.too_many_places)(lease, places, PLACES_PER_LEASE_MAX).into());
+        }
+        let ticket = txn.revision;
+        self.places.put(txn, (namespace, thing, ticket), &Place { lease })?;
+        self.tickets.put(txn, (lease, thing), &ticket)?;
+        Ok(actual)
+    }
+
+    /// Takes a lease out of a queue; false if it does not wait there.
+    pub(crate) fn leave(
+        &self,
+        txn: &mut Txn<'_>,
+        namespace: &str,
+        thing: &K,
+        lease: u64,
+    ) -> Result<bool, Fault> {
+        let Some(ticket) = self.tickets.get(txn.view(), (lease, thing))? else {
+            return Ok(false);
+        };
+        if !self.places.contains(txn.view(), (namespace, thing, ticket)) {
+            // It waits for what has this id in another namespace, by an import.
+            return Ok(false);
+        }
+        self.tickets.delete(txn, (lease, thing));
+        self.places.delete(txn, (namespace, thing, ticket));
+        if self.first(txn.view(), namespace, thing)?.is_none() {
+            self.freed.delete(txn, (namespace, thing));
+        }
+        Ok(true)
+    }
+
+    /// Takes a lease that ends out of all queues, and says which they were.
+    pub(crate) fn leave_all(
+        &self,
+        txn: &mut Txn<'_>,
+        namespace: &str,
+        lease: u64,
+    ) -> Result<Vec<K>, Fault> {
+        let things: Vec<K> = self
+            .tickets
+            .keys(txn.view(), lease)
+            .map(|key| key.map(|(_, thing)| thing))
+            .collect::<Result<_, _>>()?;
+        for thing in &things {
+            self.leave(txn, namespace, thing, lease)?;
+        }
+        Ok(things)
+    }
+
+    /// Notes that a thing has become free.
+    pub(crate) fn note_freed(
+        &self,
+        txn: &mut Txn<'_>,
+        namespace: &str,
+        thing: &K,
+    ) -> Result<(), Fault> {
+        if self.first(txn.view(), namespace, thing)?.is_some() {
+            self.freed.put(txn, (namespace, thing), &())?;
+        }
+        Ok(())
+    }
+
+    /// Whether a thing is free and waited for.
+    pub(crate) fn is_freed(&self, view: View<'_>, namespace: &str, thing: &K) -> bool {
+        self.freed.contains(view, (namespace, thing))
+    }
+
+    /// A thing that is free and waited for.
+    pub(crate) fn first_freed(&self, view: View<'_>) -> Result<Option<(String, K)>, Fault> {
+        let first = self.freed.scan_all(view).next().transpose()?;
+        Ok(first.map(|(key, ())| key))
+    }
+
+    /// Takes the first whose lease lives out of a freed thing's queue, and those before it.
+    pub(crate) fn take_first(
+        &self,
+        txn: &mut Txn<'_>,
+        namespace: &str,
+        thing: &K,
+    ) -> Result<Option<u64>, Fault> {
+        while let Some((ticket, lease)) = self.first(txn.view(), namespace, thing)? {
+            self.places.delete(txn, (namespace, thing, ticket));
+            self.tickets.delete(txn, (lease, thing));
+            match leases::live(txn.view(), namespace, lease) {
+                Ok(_) => return Ok(Some(lease)),
+                // Its rows are still there: it is over all the same.
+                Err(Stop::Refused(_)) => {}
+                Err(Stop::Fault(fault)) => return Err(fault),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Notes that a thing is owned again, or that nobody waits for it any more.
+    pub(crate) fn note_served(&self, txn: &mut Txn<'_>, namespace: &str, thing: &K) {
+        self.freed.delete(txn, (namespace, thing));
+    }
+
+    fn first(
+        &self,
+        view: View<'_>,
+        namespace: &str,
+        thing: &K,
+    ) -> Result<Option<(u64, u64)>, Fault> {
+        let first = self.places.scan(view, (namespace, thing)).next().transpose()?;
+        Ok(first.map(|((_, _, ticket), place)| (ticket, place.lease)))
+    }
+
+    /// The leases that live and wait for a thing, in the order in which they will get it.
+    pub(crate) fn waiting(
+        &self,
+        view: View<'_>,
+        namespace: &str,
+        thing: &K,
+    ) -> Result<Vec<u64>, Fault> {
+        let mut waiting = Vec::new();
+        for row in self.places.scan(view, (namespace, thing)) {
+            let (_, Place { lease }) = row?;
+            match leases::live(view, namespace, lease) {
+                Ok(_) => waiting.push(lease),
+                Err(Stop::Refused(_)) => {}
+                Err(Stop::Fault(fault)) => return Err(fault),
+            }
+        }
+        Ok(waiting)
+    }
+
+    /// How many places there are in all queues, those of leases that have just lapsed among them.
+    pub(crate) fn places(&self, view: View<'_>) -> u64 {
+        self.places.rows(view)
+    }
+
+    /// Spells a row of this file's tables.
+    pub(crate) fn describe(&self, key: &[u8], value: Option<&[u8]>) -> Described {
+        let of_queue = self.places.describe(key, value);
+        of_queue
+            .or_else(|| self.tickets.describe(key, value))
+            .or_else(|| self.freed.describe(key, value))
+    }
+
+    /// Appends what does not hold of this file's invariants. `is_free` says so of a thing; None if there can
+    /// be no queue for it.
+    pub(crate) fn audit(
+        &self,
+        view: View<'_>,
+        is_free: impl Fn(&str, &K) -> Result<Option<bool>, Fault>,
+        broken: &mut Vec<String>,
+    ) -> Result<(), Fault> {
+        let mut places = 0;
+        for row in self.places.scan_all(view) {
+            let ((namespace, thing, ticket), Place { lease }) = row?;
+            places += 1;
+            if self.tickets.get(view, (lease, &thing))? != Some(ticket) {
+                broken.push(format!("lease {lease} does not know that it waits for {thing:?}"));
+            }
+            if leases::named(view, lease)?.namespace != namespace {
+                broken.push(format!("lease {lease} waits in {namespace}"));
+            }
+            let is_noted = self.is_freed(view, &namespace, &thing);
+            if is_free(&namespace, &thing)? != Some(is_noted) {
+                broken.push(format!("{thing:?} has a queue, and freed is {is_noted}"));
+            }
+        }
+        if places != self.tickets.scan_all(view).count() {
+            broken.push(format!("{places} places have more tickets"));
+        }
+        for row in self.freed.scan_all(view) {
+            let ((namespace, thing), ()) = row?;
+            if self.first(view, &namespace, &thing)?.is_none() {
+                broken.push(format!("{thing:?} is freed, and nobody waits for it"));
+            }
+        }
+        Ok(())
+    }
+}

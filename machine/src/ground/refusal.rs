@@ -1,0 +1,447 @@
+//! Every deterministic no of the state machine.
+//!
+//! A refusal is part of the reply: all nodes come to the same one, a retry gets it again, and nothing but
+//! the bookkeeping of its session has changed. Expected answers, such as *already claimed* or a lost race,
+//! are no refusals; they are replies.
+//!
+//! Refusals are stored with sessions: variants and fields are only ever added at the end.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ground::grouped::grouped;
+use crate::ground::limits;
+
+/// Declares the refusals, each as `Name { field: Type as name_in_the_api } => REASON, kind, reach`.
+/// `of "value"` names the part of the request, for a refusal that is always about the same one.
+macro_rules! refusals {
+    ($(
+        $(#[$attribute:meta])*
+        $name:ident $({ $($field:ident: $type:ty $(as $api:ident)?),+ })? $(of $part:literal)?
+            => $reason:ident, $kind:ident, $reach:ident;
+    )*) => {
+        /// Why a request was not carried out.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+        #[expect(missing_docs, reason = "the message of a refusal explains its fields")]
+        pub enum Refusal {
+            $($(#[$attribute])* $name $({ $($field: $type),+ })?,)*
+        }
+
+        impl Refusal {
+            /// A name for programs. It never changes.
+            pub fn reason(&self) -> &'static str {
+                match self { $(Refusal::$name { .. } => stringify!($reason),)* }
+            }
+
+            /// What kind of no it is.
+            pub fn kind(&self) -> RefusalKind {
+                match self { $(Refusal::$name { .. } => RefusalKind::$kind,)* }
+            }
+
+            /// What it says about other copies of the same write.
+            pub fn reach(&self) -> Reach {
+                match self { $(Refusal::$name { .. } => Reach::$reach,)* }
+            }
+
+            /// What it is about, by name, for programs that show or compare it.
+            pub fn fields(&self) -> Vec<(&'static str, String)> {
+                match self {
+                    $(Refusal::$name $({ $($field),+ })? => vec![
+                        $(("field", $part.to_owned()),)?
+                        $($(([$(stringify!($api),)? stringify!($field)][0], $field.to_string())),+)?
+                    ],)*
+                }
+            }
+        }
+    };
+}
+
+refusals! {
+    /// The request writes, and names no session to do it in.
+    #[error("the write has no session; open one and write in it")]
+    SessionRequired => SESSION_REQUIRED, InvalidArgument, Request;
+    /// The session was closed, has idled out, or never was.
+    #[error("session {session} has expired or does not exist; open a new one")]
+    SessionExpired { session: u64 as session_id } => SESSION_EXPIRED, FailedPrecondition, Forgotten;
+    /// The caller has said before that this write was decided.
+    #[error(
+        "write {seq} was already answered; the session keeps outcomes from write \
+         {first_incomplete} on"
+    )]
+    StaleSeq { seq: u64, first_incomplete: u64 } => STALE_SEQ, FailedPrecondition, Forgotten;
+    /// The session keeps as many outcomes as it may.
+    #[error(
+        "session {session} has {actual} undecided writes (limit {allowed}); \
+         raise first_incomplete as answers arrive"
+    )]
+    TooManyUndecided { session: u64 as session_id, actual: u64, allowed: u64 }
+        => TOO_MANY_UNDECIDED, ResourceExhausted, Copy;
+    /// The cluster has as many sessions as it may.
+    #[error(
+        "the cluster has {} sessions (limit {}); close some or let them expire",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TooManySessions { actual: u64, allowed: u64 } => TOO_MANY_SESSIONS, ResourceExhausted, Copy;
+    /// A name is empty.
+    #[error("{field} is empty; it needs 1 to {} bytes", grouped(limits::NAME_BYTES_MAX))]
+    NameEmpty { field: Field } => NAME_EMPTY, InvalidArgument, Request;
+    /// A name is too long.
+    #[error("{field} is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
+    NameTooLong { field: Field, actual: u64, allowed: u64 }
+        => NAME_TOO_LONG, InvalidArgument, Request;
+    /// A value is too large. For an append, that depends on the stored value.
+    #[error("value is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
+    ValueTooLarge { actual: u64, allowed: u64 } of "value"
+        => VALUE_TOO_LARGE, InvalidArgument, Outcome;
+    /// An id is zero or negative.
+    #[error("{field} is {value}; it must be positive")]
+    BadId { field: Field, value: i64 } => BAD_ID, InvalidArgument, Request;
+    /// A lease is too short or too long.
+    #[error("ttl_ms of the lease is {actual}; it must be {min} to {max}")]
+    BadTtl { actual: u64, min: u64, max: u64 } of "ttl_ms" => BAD_TTL, InvalidArgument, Request;
+    /// A session's idle time is too short or too long.
+    #[error("idle_ms of the session is {actual}; it must be {min} to {max}")]
+    BadIdle { actual: u64, min: u64, max: u64 } of "idle_ms" => BAD_IDLE, InvalidArgument, Request;
+    /// There is no object with this id in the namespace.
+    #[error("object {id} does not exist; get its id by name and class first")]
+    UnknownObject { id: i64 as object_id } => UNKNOWN_OBJECT, NotFound, Outcome;
+    /// There is no master with this id in the namespace.
+    #[error("master {id} does not exist; get its id by name first")]
+    UnknownMaster { id: i64 as master_id } => UNKNOWN_MASTER, NotFound, Outcome;
+    /// There is no change source with this id in the namespace.
+    #[error("change source {id} does not exist; get its id by name first")]
+    UnknownChangeSource { id: i64 as changesource_id } => UNKNOWN_CHANGE_SOURCE, NotFound, Outcome;
+    /// The lease has ended; it never comes back.
+    #[error("lease {lease} has ended; open a new one")]
+    LeaseLost { lease: u64 as lease_id } => LEASE_LOST, FailedPrecondition, Outcome;
+    /// The claim that the writer relied on has moved on.
+    #[error("token {token} no longer holds change source {changesource}; claim it again")]
+    StaleFence { changesource: i64 as changesource_id, token: u64 }
+        => STALE_FENCE, FailedPrecondition, Outcome;
+    /// The master owns as many change sources as it may, or would own too many with the whole group.
+    #[error(
+        "master {master} would own {} change sources; the limit is {}",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TooManyClaims { master: i64 as master_id, actual: u64, allowed: u64 }
+        => TOO_MANY_CLAIMS, ResourceExhausted, Outcome;
+    /// As many wait for the change source as may.
+    #[error(
+        "change source {changesource} already has {} waiting leases; the limit is {}",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TooManyWaiters { changesource: i64 as changesource_id, actual: u64, allowed: u64 }
+        => TOO_MANY_WAITERS, ResourceExhausted, Outcome;
+    /// The lease waits for as many change sources as it may.
+    #[error(
+        "lease {lease} already waits for {} change sources; the limit is {}",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TooManyPlaces { lease: u64 as lease_id, actual: u64, allowed: u64 }
+        => TOO_MANY_PLACES, ResourceExhausted, Outcome;
+    /// The change source is owned, and only a free one changes its group or lets others into its own.
+    #[error(
+        "change source {changesource} is owned, or leases wait for it; its group can only change \
+         while it is free"
+    )]
+    ChangeSourceInUse { changesource: i64 as changesource_id }
+        => CHANGE_SOURCE_IN_USE, FailedPrecondition, Outcome;
+    /// The group has as many change sources as it may.
+    #[error(
+        "with change source {changesource} the group would have {actual} members; the limit is \
+         {allowed}"
+    )]
+    TooManyMembers { changesource: i64 as changesource_id, actual: u64, allowed: u64 }
+        => TOO_MANY_MEMBERS, ResourceExhausted, Outcome;
+    /// A number is too small or too large.
+    #[error("{field} is {actual}; it must be {min} to {max}")]
+    OutOfBounds { field: Field, actual: u64, min: u64, max: u64 }
+        => OUT_OF_BOUNDS, InvalidArgument, Request;
+    /// As many stand in line to create the value as may.
+    #[error(
+        "the value already has {} callers in line to create it; the limit is {}",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TooManyCreators { actual: u64, allowed: u64 } => TOO_MANY_CREATORS, ResourceExhausted, Outcome;
+    /// The caller does not have the right to create the value, nor waits for it.
+    #[error("token {token} no longer has the right to create the value; ask for it again")]
+    CreationLost { token: u64 } => CREATION_LOST, FailedPrecondition, Outcome;
+    /// The lease was opened without a connection grace.
+    #[error("lease {lease} was opened without a connection grace")]
+    NoGrace { lease: u64 as lease_id } => NO_GRACE, FailedPrecondition, Outcome;
+    /// The lease has been renewed since, or not yet as often.
+    #[error("renewal {renewal} is not the latest renewal of lease {lease}")]
+    LeaseRenewed { lease: u64 as lease_id, renewal: u64 }
+        => LEASE_RENEWED, FailedPrecondition, Outcome;
+    /// A row of an import contradicts one that is here.
+    #[error("row {nth} of the import, {row}, conflicts with {found}")]
+    ImportConflict { nth: u64, row: String, found: String }
+        => IMPORT_CONFLICT, FailedPrecondition, Outcome;
+    /// An object is to be saved under an id that was never given out.
+    #[error("id {id} was never issued; lease ids first")]
+    UnissuedId { id: u64 as object_id } => UNISSUED_ID, InvalidArgument, Outcome;
+    /// An object comes twice in one request.
+    #[error("id {id} is listed twice; list each object once")]
+    RepeatedId { id: u64 as object_id } => REPEATED_ID, InvalidArgument, Request;
+    /// An object's body is too large.
+    #[error("object {id} is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
+    ObjectTooLarge { id: u64 as object_id, actual: u64, allowed: u64 }
+        => OBJECT_TOO_LARGE, InvalidArgument, Request;
+    /// There is no open upload with this id in the namespace: it is over, or never was.
+    #[error("upload {upload} is not open; open a new one and stage everything again")]
+    UnknownUpload { upload: u64 as upload_id } => UNKNOWN_UPLOAD, NotFound, Outcome;
+    /// An object names a chunk that its upload has not staged.
+    #[error("chunk {hash} of object {id} is not staged; stage it first")]
+    MissingChunk { id: u64 as object_id, hash: String }
+        => MISSING_CHUNK, FailedPrecondition, Outcome;
+    /// The upload has not as many objects as its client says.
+    #[error("upload {upload} has {actual} staged objects, but the commit expects {expected}")]
+    IncompleteUpload { upload: u64 as upload_id, actual: u64, expected: u64 }
+        => INCOMPLETE_UPLOAD, FailedPrecondition, Outcome;
+    /// The cluster has as many uploads as it may.
+    #[error(
+        "the cluster has {} uploads (limit {}); commit or abandon some",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TooManyUploads { actual: u64, allowed: u64 } => TOO_MANY_UPLOADS, ResourceExhausted, Outcome;
+    /// A transaction compares, or writes, a variable twice.
+    #[error("{field} {first} and {again} have the same key")]
+    DuplicateKey { field: Field, first: u64, again: u64 }
+        => DUPLICATE_KEY, InvalidArgument, Request;
+    /// A transaction has too many keys, or takes too many bytes.
+    #[error(
+        "the transaction has {} {field} (limit {}); split it up",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TransactionTooLarge { field: Field, actual: u64, allowed: u64 }
+        => TRANSACTION_TOO_LARGE, ResourceExhausted, Request;
+    /// A comparison names what its variable has never had.
+    #[error(
+        "comparison {nth} expects {field} {actual}, which its variable never had (it has \
+         {found}); read it again"
+    )]
+    VersionFromFuture { nth: u64, field: Field, actual: u64, found: u64 }
+        => VERSION_FROM_FUTURE, FailedPrecondition, Outcome;
+    /// A client sent what only nodes may send.
+    #[error("only nodes may send this request")]
+    NodesOnly => NODES_ONLY, InvalidArgument, Request;
+    /// The feature level rises by one at a time, and never falls.
+    #[error("feature level {level} does not follow the current level {present}")]
+    LevelOutOfOrder { present: u32, level: u32 } => LEVEL_OUT_OF_ORDER, FailedPrecondition, Outcome;
+    /// A value is to be added to, and is no number.
+    #[error("the value is not a whole number of 64 bits; only such a number can be added to")]
+    NotANumber => NOT_A_NUMBER, FailedPrecondition, Outcome;
+    /// A sum is too large, or too small.
+    #[error("adding {added} to {number} exceeds the range of 64-bit numbers")]
+    NumberTooLarge { number: i64, added: i64 } => NUMBER_TOO_LARGE, FailedPrecondition, Outcome;
+    /// As many wait for the lock as may.
+    #[error(
+        "lock {lock} already has {} waiting leases; the limit is {}",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TooManyAtLock { lock: String, actual: u64, allowed: u64 }
+        => TOO_MANY_AT_LOCK, ResourceExhausted, Outcome;
+    /// The lease holds, or waits for, as many locks as it may.
+    #[error("lease {lease} already has {} locks; the limit is {}", grouped(.actual), grouped(.allowed))]
+    TooManyLocks { lease: u64 as lease_id, actual: u64, allowed: u64 }
+        => TOO_MANY_LOCKS, ResourceExhausted, Outcome;
+    /// Those who hold the lock, or wait for it, see it with other slots.
+    #[error(
+        "lock {lock} has {present} while it is in use, not {asked}; use the same slots everywhere, or wait \
+         until it is free"
+    )]
+    OtherSlots { lock: String, present: String, asked: String }
+        => OTHER_SLOTS, FailedPrecondition, Outcome;
+    /// Two slots of a lock have the same name.
+    #[error("two slots of the lock have the same name; give each another one")]
+    RepeatedSlot => REPEATED_SLOT, InvalidArgument, Request;
+    /// The grant that the writer relied on holds the lock no more.
+    #[error("token {token} no longer holds lock {lock}; acquire it again")]
+    LockLost { lock: String, token: u64 } => LOCK_LOST, FailedPrecondition, Outcome;
+    /// Only a master can own change sources.
+    #[error("lease {lease} is for locks only; claim change sources under the lease of a master")]
+    LeaseWithoutMaster { lease: u64 as lease_id }
+        => LEASE_WITHOUT_MASTER, FailedPrecondition, Outcome;
+}
+
+/// What the refusal of one copy of a write says about its other copies, which a client may have lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// It follows from the request alone: every copy is refused.
+    Request,
+    /// The session stores it as the outcome of the write: every copy that goes through the log gets it.
+    Outcome,
+    /// The cluster has forgotten the session or the seq: no copy will be answered again.
+    Forgotten,
+    /// Nothing: another copy may be applied.
+    Copy,
+}
+
+/// What kind of no a refusal is; decides the status that a caller sees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RefusalKind {
+    /// The request is wrong whatever the state is.
+    InvalidArgument,
+    /// The request names something that is not there.
+    NotFound,
+    /// The state does not allow it, now or any more.
+    FailedPrecondition,
+    /// A limit on how much there may be.
+    ResourceExhausted,
+}
+
+/// The part of a request that a refusal is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Field {
+    /// The namespace.
+    Namespace,
+    /// The name of a key, a master or a change source.
+    Name,
+    /// The class name of an object.
+    ClassName,
+    /// The id of an object.
+    ObjectId,
+    /// The id of a master.
+    MasterId,
+    /// The id of a change source.
+    ChangeSourceId,
+    /// The name of a group of change sources.
+    Group,
+    /// How long something lasts without a renewal.
+    TtlMs,
+    /// How long a caller waits.
+    WaitMs,
+    /// The connection grace of a lease.
+    GraceMs,
+    /// How many rows an import has.
+    Rows,
+    /// How many bytes the rows of an import take.
+    RowsBytes,
+    /// How many ids are leased.
+    Count,
+    /// How many ids a request names.
+    Ids,
+    /// How many objects a request has.
+    Objects,
+    /// How many bytes the objects of a request take.
+    ObjectsBytes,
+    /// How many entries the metadata of an object has.
+    MetadataEntries,
+    /// A name in the metadata of an object.
+    MetadataName,
+    /// How many bytes the metadata of an object takes.
+    MetadataBytes,
+    /// How many chunks an object has.
+    Chunks,
+    /// How many bytes a chunk, or a body that is one, takes.
+    ChunkBytes,
+    /// How long an upload lives after something was staged.
+    IdleMs,
+    /// The key of a variable.
+    Key,
+    /// How many keys a transaction has.
+    Keys,
+    /// How many bytes the keys and values of a transaction take.
+    Bytes,
+    /// What a transaction compares.
+    Comparisons,
+    /// What a transaction writes.
+    Writes,
+    /// How often a variable was written since it was created.
+    Version,
+    /// The revision that wrote a variable last.
+    ModRevision,
+    /// The feature level of the state.
+    Level,
+    /// The number that session ids begin behind.
+    SessionsFrom,
+    /// How many slots a lock has.
+    Slots,
+    /// The name of a slot.
+    SlotName,
+    /// The name of the lock that a write depends on.
+    Lock,
+}
+
+impl Field {
+    /// Its name in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Field::Namespace => "namespace",
+            Field::Name => "name",
+            Field::ClassName => "class_name",
+            Field::ObjectId => "object_id",
+            Field::MasterId => "master_id",
+            Field::ChangeSourceId => "changesource_id",
+            Field::Group => "group",
+            Field::TtlMs => "ttl_ms",
+            Field::WaitMs => "wait_ms",
+            Field::GraceMs => "grace_ms",
+            Field::Rows => "rows",
+            Field::RowsBytes => "rows_bytes",
+            Field::Count => "count",
+            Field::Ids => "ids",
+            Field::Objects => "objects",
+            Field::ObjectsBytes => "objects_bytes",
+            Field::MetadataEntries => "metadata",
+            Field::MetadataName => "metadata name",
+            Field::MetadataBytes => "metadata_bytes",
+            Field::Chunks => "chunks",
+            Field::ChunkBytes => "chunk_bytes",
+            Field::IdleMs => "idle_ms",
+            Field::Key => "key",
+            Field::Keys => "keys",
+            Field::Bytes => "bytes",
+            Field::Comparisons => "comparisons",
+            Field::Writes => "writes",
+            Field::Version => "version",
+            Field::ModRevision => "mod_revision",
+            Field::Level => "level",
+            Field::SessionsFrom => "sessions_from",
+            Field::Slots => "slots",
+            Field::SlotName => "slot_names",
+            Field::Lock => "fence.lock",
+        }
+    }
+}
+
+impl std::fmt::Display for Field {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Refuses a value of so many bytes if that is too much.
+pub(crate) fn check_value(bytes: usize) -> Result<(), Refusal> {
+    let (actual, allowed) = (bytes as u64, limits::VALUE_BYTES_MAX as u64);
+    if actual > allowed { Err(Refusal::ValueTooLarge { actual, allowed }) } else { Ok(()) }
+}
+
+/// Refuses an empty or a too long name.
+pub(crate) fn check_name(field: Field, name: &(impl AsRef<[u8]> + ?Sized)) -> Result<(), Refusal> {
+    let (actual, allowed) = (name.as_ref().len() as u64, limits::NAME_BYTES_MAX as u64);
+    match actual {
+        0 => Err(Refusal::NameEmpty { field }),
+        _ if actual > allowed => Err(Refusal::NameTooLong { field, actual, allowed }),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses an id that no counter gives out.
+pub(crate) fn check_id(field: Field, value: i64) -> Result<(), Refusal> {
+    if value > 0 { Ok(()) } else { Err(Refusal::BadId { field, value }) }
+}
+
+/// Refuses a number that is out of its bounds.
+pub(crate) fn check_bounds(
+    field: Field,
+    actual: u64,
+    allowed: RangeInclusive<u64>,
+) -> Result<(), Refusal> {
+    let (min, max) = allowed.into_inner();
+    match (min..=max).contains(&actual) {
+        true => Ok(()),
+        false => Err(Refusal::OutOfBounds { field, actual, min, max }),
+    }
+}

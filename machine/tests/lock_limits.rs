@@ -1,0 +1,74 @@
+//! L1, G9: each limit of locks, at it and beyond it.
+
+use holdfast_machine::limits::{PAGE_MAX, WAITERS_PER_SOURCE_MAX};
+use holdfast_machine::locks::{self, LOCKS_PER_LEASE_MAX, SLOTS_BYTES_MAX, SLOTS_MAX, Slots};
+use holdfast_machine::{Command, Refusal, Reply};
+
+mod support;
+use support::{Cluster, NAMESPACE};
+
+impl Cluster {
+    fn lease(&mut self) -> u64 {
+        let namespace = NAMESPACE.to_owned();
+        let open = locks::Command::OpenLease { namespace, ttl_ms: 1_000, grace_ms: 0 };
+        match self.run(Command::Locks(open)) {
+            Ok(Reply::Locks(locks::Reply::Lease { lease })) => lease,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Whether the lease got a slot; else it waits.
+    fn acquire(&mut self, lease: u64, name: &str, slots: Slots) -> Result<bool, Refusal> {
+        let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
+        let acquire = locks::Command::Acquire { namespace, name, slots, lease, waits: true };
+        let reply = self.run(Command::Locks(acquire))?;
+        Ok(matches!(reply, Reply::Locks(locks::Reply::Granted { .. })))
+    }
+}
+
+#[test]
+fn a_lock_has_at_most_so_many_holders_and_waiters() {
+    let mut cluster = Cluster::new();
+    let mut next = |slots| {
+        let lease = cluster.lease();
+        cluster.acquire(lease, "kit", Slots::Count(slots)).map_err(|refusal| refusal.reason())
+    };
+    assert_eq!([next(0), next(SLOTS_MAX + 1)], [Err("OUT_OF_BOUNDS"); 2]);
+    for nth in 0..SLOTS_MAX + WAITERS_PER_SOURCE_MAX {
+        assert_eq!(next(SLOTS_MAX), Ok(nth < SLOTS_MAX));
+    }
+    assert_eq!(next(SLOTS_MAX), Err("TOO_MANY_AT_LOCK"));
+    assert_eq!(cluster.state.audit(), Ok(Vec::new()));
+}
+
+#[test]
+fn names_of_slots_have_a_size_and_an_order() {
+    let mut cluster = Cluster::new();
+    let lease = cluster.lease();
+    let mut ask = |names: &[String]| cluster.acquire(lease, "kit", Slots::Named(names.to_vec()));
+    // Each name counts with three more bytes.
+    let mut names: Vec<_> = (0..SLOTS_BYTES_MAX / 16).map(|nth| format!("{nth:013}")).collect();
+    assert_eq!(ask(&names), Ok(true));
+    names.reverse();
+    let refused = ask(&names).expect_err("another order");
+    assert!(refused.to_string().contains("not these names in this order"), "{refused}");
+    names[0].push('x');
+    assert_eq!(ask(&names).map_err(|refusal| refusal.reason()), Err("OUT_OF_BOUNDS"));
+}
+
+#[test]
+fn a_lease_holds_at_most_so_many_locks_and_all_are_listed() {
+    let mut cluster = Cluster::new();
+    let lease = cluster.lease();
+    for nth in 0..LOCKS_PER_LEASE_MAX {
+        assert_eq!(cluster.acquire(lease, &nth.to_string(), Slots::Count(1)), Ok(true));
+    }
+    let (actual, allowed) = (LOCKS_PER_LEASE_MAX, LOCKS_PER_LEASE_MAX);
+    let refused = cluster.acquire(lease, "one more", Slots::Count(1));
+    assert_eq!(refused, Err(Refusal::TooManyLocks { lease, actual, allowed }));
+    let (first, more) = locks::list(&cluster.state, NAMESPACE, "").expect("no fault");
+    assert_eq!((first.len(), more), (PAGE_MAX, true));
+    let after = &first[PAGE_MAX - 1].name;
+    let (rest, more) = locks::list(&cluster.state, NAMESPACE, after).expect("no fault");
+    assert_eq!(((first.len() + rest.len()) as u64, more), (LOCKS_PER_LEASE_MAX, false));
+}

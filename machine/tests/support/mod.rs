@@ -1,0 +1,38 @@
+//! What the tests of limits share.
+
+use holdfast_machine::{
+    Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, sessions,
+};
+
+pub(crate) const NAMESPACE: &str = "default";
+
+/// A state with one session, which makes all writes.
+pub(crate) struct Cluster {
+    pub(crate) state: State,
+    index: u64,
+    seq: u64,
+}
+
+impl Cluster {
+    pub(crate) fn new() -> Cluster {
+        let mut cluster = Cluster { state: State::new(), index: 0, seq: 0 };
+        let open = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
+        cluster.apply(vec![Request { origin: None, command: open }]);
+        cluster
+    }
+
+    pub(crate) fn apply(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Refusal>> {
+        let entry = Entry { clock_ms: 0, wall_ms: 0, requests };
+        let at = LogPosition { term: 1, index: self.index };
+        self.index += 1;
+        let applied = self.state.apply(at, Payload::Batch(&entry)).expect("no fault");
+        applied.responses.into_iter().map(|response| response.outcome).collect()
+    }
+
+    pub(crate) fn run(&mut self, command: Command) -> Result<Reply, Refusal> {
+        self.seq += 1;
+        let seq = self.seq;
+        let origin = Some(Origin { session: 1, seq, first_incomplete: seq, resent: false });
+        self.apply(vec![Request { origin, command }]).remove(0)
+    }
+}

@@ -1,0 +1,183 @@
+//! Looks at the disk and the quota from time to time, raises alarms, and moves the lead to where
+//! there is room.
+
+mod stall;
+mod waste;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_machine::grouped;
+use holdfast_proto::peer;
+
+use crate::alarm;
+use crate::leadership::Leader;
+use crate::members;
+use crate::node::Node;
+use crate::quota::{NoRoom, QuotaLevel, Space};
+use crate::runtime;
+
+/// How often. What a disk of 100 MB/s takes in meanwhile is well below the default floor.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long one peer may take to tell about its disk.
+const ANSWER_MAX: Duration = Duration::from_millis(300);
+/// How long a look at this node's own disk may take. The kernel has the numbers in memory, except for
+/// file systems on a network; the rest is for a machine that is busy.
+const LOOK_MAX: Duration = Duration::from_secs(2);
+/// How long handing over the lead may take.
+const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+
+/// Looks for ever; also at once when the lead changes, or much was admitted since the last look.
+pub(crate) async fn watch(node: Arc<Node>) {
+    node.tasks.spawn(stall::watch(Arc::clone(&node)));
+    let mut lead = node.lead.clone();
+    let mut quota = QuotaLevel::default();
+    let mut refused = 0;
+    loop {
+        lead.mark_unchanged();
+        look_at_disks(&node).await;
+        (quota, refused) = look_at_quota(&node, quota, refused);
+        let early = async {
+            runtime::select! {
+                changed = lead.changed() => changed.is_ok(),
+                () = node.quota.look_is_due() => true,
+            }
+        };
+        if runtime::until(runtime::now() + LOOK_EVERY, early).await == Some(false) {
+            return;
+        }
+    }
+}
+
+impl Node {
+    /// Looks at the disk of this node's data. Fails if the disk does not answer in time.
+    pub(crate) async fn look_at_disk(&self) -> io::Result<Space> {
+        let deadline = runtime::now() + LOOK_MAX;
+        let silent = || io::Error::new(io::ErrorKind::TimedOut, "the disk does not answer");
+        // At most one thread hangs with the disk.
+        let looking = Arc::clone(self.quota.looking()).acquire_owned();
+        let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
+        let looking = looking.map_err(io::Error::other)?;
+        let path = self.dir.path().to_owned();
+        let look = runtime::blocking(move || {
+            let found = rustix::fs::statvfs(&path);
+            drop(looking);
+            found
+        });
+        let found = runtime::until(deadline, look).await.ok_or_else(silent)??;
+        let free_bytes = found.f_bavail.saturating_mul(found.f_frsize);
+        // Some file systems, such as btrfs, have no table of inodes and count none.
+        let free_inodes = if found.f_files == 0 { u64::MAX } else { found.f_favail };
+        Ok(self.quota.note_free(self.peers.own().node_id, free_bytes, free_inodes))
+    }
+}
+
+async fn look_at_disks(node: &Arc<Node>) {
+    let own = match node.look_at_disk().await {
+        Ok(own) => own,
+        Err(error) => {
+            let text = format!("cannot read the free disk space: {error}");
+            node.alarms.raise(alarm::DISK_LOW, text);
+            return;
+        }
+    };
+    if own.is_low {
+        let text = match own.no_room() {
+            NoRoom::Inodes { actual, allowed, .. } => {
+                let (free, floor) = (grouped(actual), grouped(allowed));
+                format!("{free} inodes are free on the disk; the floor is {floor}")
+            }
+            NoRoom::Disk { .. } | NoRoom::Quota { .. } => {
+                let (free, floor) = (grouped(own.free_bytes), grouped(own.floor_bytes));
+                format!("{free} bytes are free on the disk; the floor is {floor}")
+            }
+        };
+        node.alarms.raise(alarm::DISK_LOW, text);
+    } else {
+        node.alarms.clear(alarm::DISK_LOW);
+    }
+    waste::look(node, &own);
+    if !matches!(node.lead.borrow().leader, Leader::Me(_)) {
+        return node.quota.note_voters(None);
+    }
+    let answers = ask_voters(node).await;
+    if own.is_low && hand_over(node, &answers).await {
+        return node.quota.note_voters(None);
+    }
+    let spaces: Vec<Space> =
+        answers.iter().map(|(voter, answer)| space(*voter, answer)).chain([own]).collect();
+    node.quota.note_voters(Some((&spaces, node.raft.voter_ids().count())));
+}
+
+/// What the other voters say of their disks; those that do not answer are left out.
+async fn ask_voters(node: &Node) -> Vec<(u64, peer::SpaceResponse)> {
+    let deadline = runtime::now() + ANSWER_MAX;
+    let own = node.peers.own().node_id;
+    let others = node.raft.voter_ids().filter(|voter| *voter != own);
+    let asked = others
+        .map(|voter| async move { Some((voter, node.peers.space(voter, deadline).await.ok()?)) });
+    futures::future::join_all(asked).await.into_iter().flatten().collect()
+}
+
+fn space(node: u64, answer: &peer::SpaceResponse) -> Space {
+    Space {
+        node,
+        free_bytes: answer.free_bytes,
+        floor_bytes: answer.floor_bytes,
+        free_inodes: answer.free_inodes,
+        floor_inodes: answer.floor_inodes,
+        is_low: answer.low,
+    }
+}
+
+/// Hands the lead to a voter that has room, if there is one; false if this node goes on leading.
+async fn hand_over(node: &Node, answers: &[(u64, peer::SpaceResponse)]) -> bool {
+    let has_room = |id| answers.iter().any(|(node, answer)| *node == id && has_room(answer));
+    let Some(heir) = members::best_heir(&node.raft, has_room) else { return false };
+    let deadline = runtime::now() + HAND_OVER_MAX;
+    match node.move_lead(Some(heir), deadline).await {
+        Ok(()) => {
+            tracing::info!("handed the lead to n{heir}, which has free disk space");
+            true
+        }
+        Err(refused) => {
+            tracing::warn!("cannot hand over the lead, although disk space is low: {refused}");
+            false
+        }
+    }
+}
+
+/// Whether a voter could take the lead from one whose disk is low; a slow one would give it back.
+fn has_room(answer: &peer::SpaceResponse) -> bool {
+    !answer.low && stall::keeps_up(answer)
+}
+
+/// The leader speaks of the quota: the state is everybody's.
+fn look_at_quota(node: &Node, before: QuotaLevel, refused: u64) -> (QuotaLevel, u64) {
+    let (refused_now, _) = node.quota.refused();
+    let level = match node.lead.borrow().leader {
+        Leader::Me(_) => {
+            let (used, quota) = (node.applied.state().bytes(), node.quota.quota_bytes());
+            let level = before.next(used, quota, refused_now > refused);
+            let percent = u128::from(used) * 100 / u128::from(quota.max(1));
+            let (used, quota) = (grouped(used), grouped(quota));
+            let text = format!("the state uses {used} of {quota} bytes ({percent} %)");
+            if level.is_full {
+                node.alarms
+                    .raise(alarm::QUOTA_FULL, format!("{text}; writes that add data are refused"));
+            } else if level.is_near {
+                node.alarms.raise(alarm::QUOTA_NEAR, text);
+            }
+            level
+        }
+        Leader::None | Leader::Other(_) => QuotaLevel::default(),
+    };
+    if !level.is_full {
+        node.alarms.clear(alarm::QUOTA_FULL);
+    }
+    if level.is_full || !level.is_near {
+        node.alarms.clear(alarm::QUOTA_NEAR);
+    }
+    (level, refused_now)
+}

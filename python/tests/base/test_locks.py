@@ -1,0 +1,136 @@
+"""A lock is held by no more than its slots, and its fence counts only while it is held (L1-L3)."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+
+import pytest
+
+from holdfast import LeaseLost, LockTaken, Refused, StaleFence, aio
+from holdfast.changesources import LockFence
+from holdfast.lease import Loss
+from holdfast.stm import Store
+from holdfast.watch import LockChanged, LockFilter
+from tests.support.cluster import wait_until
+from tests.support.proxy import Flow
+from tests.support.scale import bound
+
+
+# L1, L2
+def test_lock_is_free_after_the_block_and_its_fence_is_not(client):
+    job = client.state.get_object_id("job", "Test")
+    with client.locks.hold("nightly") as lock:
+        assert lock.is_live
+        assert client.state.set(job, "at", b"1", fence=lock.fence).written
+        found = client.locks.get("nightly")
+        assert (found.slots, found.slot_names, found.waiting) == (1, (), ())
+        assert [holder.token for holder in found.holders] == [lock.fence.token]
+        assert [one.name for one in client.locks.list_locks()] == ["nightly"]
+    assert client.locks.get("nightly") is None
+    with pytest.raises(StaleFence):
+        client.state.set(job, "at", b"2", fence=lock.fence)
+    with pytest.raises(LeaseLost):
+        lock.check()
+    with client.locks.hold("nightly") as again:
+        assert again.fence.token > lock.fence.token
+
+
+# L2
+def test_variables_are_written_only_while_the_lock_is_held(client):
+    with client.locks.hold("nightly") as lock:
+        store = Store(client).with_fence(lock.fence)
+        assert store.transact(lambda transaction: transaction.put("runs", 1)) is None
+    with pytest.raises(StaleFence):
+        store.transact(lambda transaction: transaction.put("runs", 2))
+    assert Store(client).usevar("runs").value == 1
+
+
+# L1
+def test_others_wait_and_give_up(client):
+    first = client.locks.hold("deploy")
+    for wait in (0.0, 0.2):
+        began = time.monotonic()
+        with pytest.raises(LockTaken, match="'deploy' is held by others"):
+            client.locks.hold("deploy", wait=wait)
+        assert time.monotonic() - began >= wait
+    assert client.locks.get("deploy").waiting == ()
+    got = []
+    waiting = threading.Thread(target=lambda: got.append(client.locks.hold("deploy")))
+    waiting.start()
+    wait_until(lambda: len(client.locks.get("deploy").waiting) == 1, "it waits")
+    assert not got
+    first.release()
+    waiting.join(bound(2.0))
+    assert got[0].fence.token > first.fence.token
+    got[0].release()
+
+
+# L1
+def test_slots_have_names_and_are_the_same_for_all(client):
+    with (
+        client.locks.hold("kit", slots=("a", "b")) as one,
+        client.locks.hold("kit", slots=["a", "b"]) as two,
+    ):
+        assert {one.slot, two.slot} == {0, 1}
+        assert client.locks.get("kit").slot_names == ("a", "b")
+        with pytest.raises(Refused, match="while it is in use") as refused:
+            client.locks.hold("kit", slots=3)
+        assert refused.value.reason == "OTHER_SLOTS"
+
+
+def test_free_lock_is_granted_however_short_the_wait(client):
+    with client.locks.hold("job", wait=0.002) as lock:
+        assert lock.is_live
+
+
+@pytest.mark.parametrize(("slots", "error"), [(0, Refused), ([], Refused), ("ab", TypeError)])
+def test_slots_that_make_no_sense_are_refused(client, slots, error):
+    with pytest.raises(error, match="slots"):
+        client.locks.hold("kit", slots=slots)
+
+
+def test_holder_learns_that_its_lock_was_taken_away(client):
+    watch = client.watch(LockFilter("job"))
+    lock = client.locks.hold("job", ttl=1.0)
+    told = []
+    lock.on_lost(told.append)
+    granted = watch.next().event
+    lease = client.locks.get("job").holders[0].lease_id
+    assert granted == LockChanged("job", 0, lease, lock.fence.token)
+    client.masters.close_lease(lease)
+    assert watch.next().event == LockChanged("job", 0, None, None)
+    wait_until(lambda: told == [Loss.ENDED], "it was told")
+    assert not client.locks.release(LockFence("job", lock.fence.token))
+
+
+# L3
+def test_holder_that_is_cut_off_knows_before_the_next_one_holds(hidden_cluster, namespace):
+    with hidden_cluster.client(namespace=namespace) as client:
+        lock = client.locks.hold("job", ttl=1.0)
+        with hidden_cluster.direct_client(namespace=namespace) as other:
+            for proxy in hidden_cluster.proxies:
+                proxy.down = Flow.HOLD
+            with other.locks.hold("job"):
+                assert not lock.is_live
+            for proxy in hidden_cluster.proxies:
+                proxy.down = Flow.PASS
+
+
+def test_cancelled_wait_leaves_the_line(cluster, namespace):
+    async def main():
+        async with aio.Client(cluster.endpoints, namespace=namespace) as client:
+            async with await client.locks.hold("job"):
+                waiting = asyncio.create_task(client.locks.hold("job"))
+                while not (await client.locks.get("job")).waiting:
+                    await asyncio.sleep(0.01)
+                waiting.cancel()
+                with pytest.raises(asyncio.CancelledError):
+                    await waiting
+                while (await client.locks.get("job")).waiting:
+                    await asyncio.sleep(0.01)
+            async with await client.locks.hold("job", wait=0.0) as lock:
+                assert lock.is_live
+
+    asyncio.run(asyncio.wait_for(main(), 60))
