@@ -14,6 +14,7 @@
 mod addresses;
 mod args;
 mod bench;
+mod cgroup;
 mod codes;
 mod commands;
 mod config_file;
@@ -35,6 +36,7 @@ mod progress;
 mod reach;
 mod roles;
 mod runbook;
+mod scratch;
 mod serve;
 mod settings;
 mod status;
@@ -101,6 +103,9 @@ fn run(command: &Command, output: Output) -> Outcome<Exit> {
         | Command::Demo(_)
         | Command::Status(_)
         | Command::Members(_)
+        | Command::Backup(_)
+        | Command::Restore(_)
+        | Command::Recover(_)
         | Command::State(_)
         | Command::Changesource(_)
         | Command::Lock(_)
@@ -144,6 +149,9 @@ async fn run_async(command: &Command, output: Output) -> Outcome<Exit> {
         Command::Demo(args) => demo::run(args, output).await,
         Command::Status(args) => commands::status::run(args, output).await,
         Command::Members(args) => members::run(args, output).await,
+        Command::Backup(args) => commands::backup::run(args, output).await,
+        Command::Restore(args) => commands::restore::run(args, output).await,
+        Command::Recover(args) => commands::recover::run(args, output).await,
         Command::State(args) => state::run(args, output).await,
         Command::Changesource(args) => changesource::run(args, output).await,
         Command::Lock(args) => commands::lock::run(args, output).await,

@@ -48,6 +48,15 @@ pub(crate) fn run(args: &ServeArgs) -> Outcome<Exit> {
         tracing::warn!(%error, "unused memory is not returned to the system");
     }
     raise_descriptor_limit();
+    match crate::cgroup::quota_bytes() {
+        Some(fits) if fits == config.quota_bytes => {
+            tracing::info!("the quota is {fits} bytes, to fit the memory limit")
+        }
+        Some(fits) if fits < config.quota_bytes => {
+            tracing::warn!("the quota may exceed the memory limit, which fits --quota-bytes {fits}")
+        }
+        Some(_) | None => {}
+    }
     tracing::info!(
         "holdfast {} starts with its data in {}; look at it: holdfast status --endpoints {}",
         env!("CARGO_PKG_VERSION"),
@@ -124,6 +133,7 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
         file.snapshot_every_entries,
     );
     set(&mut config.log_keep_entries, args.log_keep_entries, file.log_keep_entries);
+    config.quota_bytes = config.quota_bytes.min(crate::cgroup::quota_bytes().unwrap_or(u64::MAX));
     set(&mut config.quota_bytes, args.quota_bytes, file.quota_bytes);
     set(&mut config.disk_floor_bytes, args.disk_floor_bytes, file.disk_floor_bytes);
     config.log_format = args.log_format.or(file.log_format).unwrap_or(config.log_format);

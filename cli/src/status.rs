@@ -305,7 +305,7 @@ impl Assessment {
         };
         failure
             .cause(cause)
-            .help(format!("bring back {whom}. Nothing is lost; stale reads work with --local."))
+            .help(format!("bring back {whom}. Stale reads work with --local. If disks are lost: holdfast help no-quorum"))
     }
 
     fn unreachable(&self) -> Failure {
@@ -506,8 +506,8 @@ mod tests {
         assert_eq!(
             plain(&assessment),
             "error[no-quorum]: the cluster cannot commit writes\n  cause: 1 of 3 voters answers \
-             (n1); n2 unreachable 31 s, n3 unreachable 45 s\n   help: bring back n2 or n3. Nothing \
-             is lost; stale reads work with --local."
+             (n1); n2 unreachable 31 s, n3 unreachable 45 s\n   help: bring back n2 or n3. Stale reads work with --local. \
+             If disks are lost: holdfast help no-quorum"
         );
     }
 

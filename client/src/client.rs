@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 
+use crate::backups::Backups;
 use crate::call::{self, Kind, Run};
 use crate::change_sources::ChangeSources;
 use crate::cluster::Cluster;
@@ -132,6 +133,12 @@ impl Client {
     #[must_use]
     pub fn change_sources(&self) -> ChangeSources {
         ChangeSources::new(self.clone())
+    }
+
+    /// Backups of the whole cluster.
+    #[must_use]
+    pub fn backups(&self) -> Backups {
+        Backups { client: self.clone() }
     }
 
     /// Locks and their holders.

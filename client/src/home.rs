@@ -4,6 +4,7 @@
 //! new cluster was formed at the addresses of the old one, the client changes over: most of the configured
 //! endpoints answer for the new cluster, one of them at least answered for the old one before, and the old
 //! one answers nowhere. As long as the old cluster may only be out of reach, the client stays with it.
+//! Of a recovered cluster and the one that it replaces, a client always takes the recovered one.
 //!
 //! Invariants:
 //! - A client never goes back to a cluster that it has left. So it does not hop between two clusters that
@@ -13,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_proto::v1 as proto;
+use holdfast_proto::{succeeds, v1 as proto};
 use tonic::Code;
 
 use crate::endpoint::Endpoint;
@@ -145,8 +146,11 @@ impl Home {
     }
 }
 
-/// Whether `new` is where `old` was, and `old` nowhere.
+/// Whether `new` is where `old` was, and `old` nowhere; or whether it was recovered from `old`.
 fn is_replaced(old: &ClusterId, new: &ClusterId, endpoints: &[Arc<Endpoint>]) -> bool {
+    if succeeds(new, old) || succeeds(old, new) {
+        return succeeds(new, old);
+    }
     let is_there = |endpoint: &&Arc<Endpoint>| endpoint.cluster().as_ref() == Some(new);
     let configured = || endpoints.iter().filter(|endpoint| !endpoint.is_learned());
     // The others might be a quorum that is out of reach for a moment.

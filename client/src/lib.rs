@@ -45,6 +45,7 @@
 //! Not included: encoding of values (the cluster stores bytes), and TLS.
 
 mod attach;
+mod backups;
 mod boottime;
 mod call;
 mod change_sources;
@@ -77,6 +78,7 @@ mod transfer;
 mod unity;
 mod watch;
 
+pub use backups::{Backup, BackupPart, Backups};
 pub use boottime::BootTime;
 pub use change_sources::{Awaited, ChangeSource, ChangeSources, Claimant, Claimed, Fence};
 pub use client::Client;

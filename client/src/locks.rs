@@ -3,7 +3,6 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
@@ -11,7 +10,7 @@ use holdfast_proto::v1::watch_filter::What;
 use crate::change_sources::Fence;
 use crate::client::Client;
 use crate::error::Error;
-use crate::lease::LeaseHolder;
+use crate::lease::{LeaseHolder, pause};
 use crate::life::Loss;
 use crate::line::Thing;
 use crate::masters::Lease;
@@ -159,33 +158,45 @@ impl Locks {
         options: &LockOptions,
         give_up: impl Future<Output = ()>,
     ) -> Result<Option<HeldLock>, Error> {
-        let mut give_up = pin!(give_up);
+        let (mut give_up, mut has_waited) = (pin!(give_up), false);
         loop {
-            let lease = LeaseHolder::open_for_locks(&self.client, options.ttl).await?;
-            let mut grant = lease.try_acquire(name, &options.slots).await;
-            if matches!(grant, Ok(None)) {
-                grant = tokio::select! {
-                    biased;
-                    () = &mut give_up => Ok(None),
-                    granted = lease.acquire(name, &options.slots) => granted.map(Some),
-                };
-            }
-            match grant {
-                Ok(Some(grant)) => {
-                    return Ok(Some(HeldLock { name: name.to_owned(), grant, lease }));
-                }
-                // Cut off or suspended for too long: to the end of the line.
-                Err(Error::LeaseLost { .. }) if (&mut give_up).now_or_never().is_none() => {}
-                Ok(None) | Err(Error::Refused { .. }) => {
-                    // The place in line goes with the lease, so that nobody waits for a caller that has gone.
-                    if let Err(error) = lease.close().await {
-                        tracing::debug!(%error, "the lease ends when its ttl has passed");
-                    }
-                    return grant.map(|_| None);
-                }
-                Err(error) => return Err(error),
+            let error = match self.attempt(name, options, &mut give_up, &mut has_waited).await {
+                // Cut off or suspended for longer than the ttl: to the end of the line, once a node answers.
+                Err(error) if has_waited && !matches!(error, Error::Refused { .. }) => error,
+                result => return result,
+            };
+            if tokio::time::timeout(pause(options.ttl), &mut give_up).await.is_ok() {
+                return Err(error);
             }
         }
+    }
+
+    /// Waits for the lock under one lease.
+    async fn attempt(
+        &self,
+        name: &str,
+        options: &LockOptions,
+        give_up: impl Future<Output = ()>,
+        has_waited: &mut bool,
+    ) -> Result<Option<HeldLock>, Error> {
+        let lease = LeaseHolder::open_for_locks(&self.client, options.ttl).await?;
+        let mut grant = lease.try_acquire(name, &options.slots).await;
+        if matches!(grant, Ok(None)) {
+            *has_waited = true;
+            grant = tokio::select! {
+                biased;
+                () = give_up => Ok(None),
+                granted = lease.acquire(name, &options.slots) => granted.map(Some),
+            };
+        }
+        if matches!(grant, Ok(None) | Err(Error::Refused { .. })) {
+            // The place in line goes with the lease, so that nobody waits for a caller that has gone.
+            if let Err(error) = lease.close().await {
+                tracing::debug!(%error, "the lease ends when its ttl has passed");
+            }
+            return grant.map(|_| None);
+        }
+        Ok(grant?.map(|grant| HeldLock { name: name.to_owned(), grant, lease }))
     }
 
     /// Returns a lock, or `None` if nobody holds it or waits for it. Linearizable.

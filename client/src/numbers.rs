@@ -210,6 +210,9 @@ numbered! {
     // Whoever sends these two knows the session's cluster.
     KeepSessionRequest {}
     CloseSessionRequest {}
+    TakeBackupRequest {}
+    NoteBackupRequest {}
+    GetLastBackupRequest {}
     OpenSessionRequest {}
     StatusRequest {}
     ListMembersRequest {}
@@ -268,6 +271,9 @@ numbered! {
     CommitResponse { ; conflicts }
     ListVariablesResponse { ; variables }
     WatchResponse { ; events }
+    TakeBackupResponse {}
+    NoteBackupResponse {}
+    GetLastBackupResponse {}
     OpenSessionResponse {}
     KeepSessionResponse {}
     CloseSessionResponse {}

@@ -63,13 +63,18 @@ impl Unity {
         let Some((home, address)) = pool.home() else { return Ok(()) };
         let others = pool.configured().into_iter().filter(|other| *other.address() != address);
         let answers = join_all(others.map(|other| cluster_of(other, wait))).await;
-        let stranger = answers.into_iter().flatten().find(|(_, cluster)| **cluster != *home);
-        if let Some((elsewhere, other)) = stranger {
+        let (ours, strangers): (Vec<_>, Vec<_>) =
+            answers.into_iter().flatten().partition(|(_, cluster)| **cluster == *home);
+        if let Some((elsewhere, other)) = strangers.into_iter().next() {
             let error = two_clusters((&address, &home), (elsewhere.address(), &other));
             *divided = Some((Instant::now(), error.clone()));
             // Whichever answers next is the first again.
             pool.leave_home();
             return Err(error);
+        }
+        // So that a cluster that is restored there is recognised, even if the first endpoint stays dead.
+        for (endpoint, _) in ours {
+            endpoint.note_cluster(&home, true);
         }
         self.is_certain.store(true, Ordering::Release);
         Ok(())

@@ -202,6 +202,8 @@ impl LoopFs {
     /// As [`LoopFs::keep`].
     pub fn put_back(&mut self) -> Result<()> {
         self.unmount()?;
+        // A new file: another mount namespace may keep the old one mounted.
+        std::fs::remove_file(self.image())?;
         copy(&self.kept(), &self.image())?;
         self.mount()
     }

@@ -144,6 +144,15 @@ pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String>
     Ok(format!("{how} at byte {at} of {used}"))
 }
 
+/// Whether the last error of a log names a file, or the database that it is part of, and a way out.
+pub(crate) fn names(log: &str, file: &Path) -> bool {
+    let (_, error) = log.rsplit_once("error[").unwrap_or_default();
+    let database =
+        file.ancestors().find(|dir| dir.ends_with("bodies") || dir.ends_with("raft-log"));
+    let name = database.unwrap_or(file).file_name().unwrap_or_default().to_string_lossy();
+    error.contains(&*name) && error.contains("join a new")
+}
+
 /// Starts a node on a damaged copy; returns whether it refused.
 async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
     let temp = tempfile::tempdir()?;
@@ -162,7 +171,7 @@ async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
         loop {
             if let Some(status) = node.process.try_end()? {
                 let said = node.process.tail(10);
-                let names_it = said.contains(&*data.to_string_lossy()) && said.contains("help:");
+                let names_it = names(&said, file);
                 ensure!(status.code() == Some(8) && names_it, "it ended with {status}: {said}");
                 return Ok(true);
             }

@@ -14,7 +14,7 @@ use holdfast_cluster_tests::{Cluster, Options, report, scale, wait_for};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::damage::{damage, files};
+use crate::damage::{damage, files, names};
 
 const DISK_BYTES: u64 = 2 << 30;
 const VALUES: usize = 200;
@@ -128,32 +128,36 @@ impl Bed {
         let what =
             format!("seed {seed}: n{} {} {how}", damaged + 1, file.strip_prefix(&dir)?.display());
         let third = up_to_date.into_iter().find(|index| *index != damaged).context("a third")?;
-        self.start_and_compare(damaged, third).await.with_context(|| what)
+        self.start_and_compare(damaged, file, third).await.with_context(|| what)
     }
 
-    async fn start_and_compare(&self, damaged: usize, third: usize) -> anyhow::Result<bool> {
+    async fn start_and_compare(
+        &self,
+        damaged: usize,
+        file: &Path,
+        third: usize,
+    ) -> anyhow::Result<bool> {
         let refused = AtomicBool::new(false);
         self.cluster.start_node(damaged)?;
         self.cluster.start_node(self.late)?;
-        let alone = wait_for("they lead", ALONE_MAX, || self.is_led(damaged, &refused)).await;
+        let alone = wait_for("they lead", ALONE_MAX, || self.is_led(file, &refused)).await;
         // Mostly they wait for the third.
         if let Ok(led) = alone {
             led?;
             self.compare().await.context("with the damaged and the late node alone")?;
         }
         self.cluster.start_node(third)?;
-        wait_for("there is a leader", LED_MAX, || self.is_led(damaged, &refused)).await??;
+        wait_for("there is a leader", LED_MAX, || self.is_led(file, &refused)).await??;
         self.compare().await.context("with all that start")?;
         Ok(refused.into_inner())
     }
 
     /// Whether there is a leader; notes whether the damaged node has refused to start. An error if a node
     /// ends in another way.
-    async fn is_led(&self, damaged: usize, refused: &AtomicBool) -> Option<anyhow::Result<()>> {
+    async fn is_led(&self, file: &Path, refused: &AtomicBool) -> Option<anyhow::Result<()>> {
         if let Err(ended) = self.cluster.check() {
-            let (said, dir) = (format!("{ended:#}"), self.cluster.data_dir(damaged));
-            let names_it = said.contains(&*dir.to_string_lossy()) && said.contains("help:");
-            if !names_it || !said.contains("exit status: 8") {
+            let said = format!("{ended:#}");
+            if !names(&said, file) || !said.contains("exit status: 8") {
                 return Some(Err(ended));
             }
             refused.store(true, Ordering::SeqCst);

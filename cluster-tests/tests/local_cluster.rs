@@ -169,3 +169,21 @@ async fn a_network_that_is_gone_comes_back_and_one_that_is_not_there_says_so() -
     ensure!(refused.code == Some(1) && refused.stderr.contains("[no-network]"), "{refused:?}");
     Ok(())
 }
+
+// N4
+#[test]
+fn a_roll_restarts_every_node_and_only_a_healthy_cluster() -> anyhow::Result<()> {
+    let local = Local::up(&[])?;
+    let pids = || {
+        let listed = local.run(&["ps", "-o", "json"])?;
+        anyhow::Ok([0, 1, 2].map(|nth| listed["nodes"][nth]["pid"].clone()))
+    };
+    let before = pids()?;
+    ensure!(local.script(&["roll"])?.contains("Healthy"));
+    ensure!(pids()?.iter().all(|pid| pid.is_number() && !before.contains(pid)));
+    local.script(&["kill", "n2"])?;
+    let before = pids()?;
+    let ended = local.try_run(&["local", "roll", "--timeout", "1s"])?;
+    ensure!(ended.code == Some(6) && pids()? == before, "{ended:?}");
+    Ok(())
+}

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::BootTime;
+use holdfast_client::{BootTime, LockOptions};
 use holdfast_cluster_tests::{
     Cluster, Ended, Options, Percentiles, Proxy, bound, holdfast, millis, report, scale,
     serve_until_end, wait_for,
@@ -119,6 +119,21 @@ async fn command_runs_with_its_lock_and_its_exit_code_is_passed_on() -> anyhow::
     let ended = run(&cluster, &["lock", "kit", "--slot-names", "a,b", "--", "sh", "-c", says])?;
     ensure!(ended.stdout.ends_with(" a\n"), "{ended:?}");
 
+    // A verb is a name like any other, and the command writes where its lock is.
+    let writes = format!(
+        "'{}' state set a b 1 --lock $HOLDFAST_LOCK:$HOLDFAST_FENCE",
+        holdfast()?.display()
+    );
+    let ended = run(&cluster, &["lock", "release", "--namespace", "x", "--", "sh", "-c", &writes])?;
+    ensure!(ended.code == Some(0), "{ended:?}");
+    // The child of an interrupted command is gone before the lock is free.
+    let ended =
+        run(&cluster, &["lock", "job", "--", "sh", "-c", "sleep 20 >&- 2>&- & echo $!; kill $$"])?;
+    ensure!(
+        ended.code == Some(143) && !Path::new("/proc").join(ended.stdout.trim()).exists(),
+        "{ended:?}"
+    );
+
     let notes_at = cluster.dir().join("notes");
     let mut holder =
         Holder::start(&cluster.endpoints(), &["nightly", "--slots", "2"], &notes_at, 100_000, "")?;
@@ -130,6 +145,7 @@ async fn command_runs_with_its_lock_and_its_exit_code_is_passed_on() -> anyhow::
     let shown: Value = serde_json::from_str(&shown.stdout)?;
     let held_under = shown["holders"][0]["fence"].as_str().context("a fence is text")?;
     ensure!(shown["slots"] == 2 && held_under.parse() == Ok(fence), "{shown}");
+    ensure!(cluster.status(0).await?.masters_alive == 0, "a holder is no master");
     let listed = run(&cluster, &["lock", "list"])?;
     ensure!(listed.stdout.contains("nightly"), "{listed:?}");
 
@@ -177,6 +193,23 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
     // Nobody who gave up stands in the way.
     let next = run(&cluster, &["lock", "deploy", "--wait", "0s", "--", "true"])?;
     ensure!(next.code == Some(0), "{next:?}");
+    cluster.finish().await
+}
+
+// L1
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let locks = cluster.client().locks();
+    let held = locks.hold("job", &LockOptions { ttl: 2 * TTL, ..Default::default() }).await?;
+    let options = ["job", "--ttl", "1s", "--timeout", "1s"];
+    let mut waiter =
+        Holder::start(&cluster.endpoints(), &options, &cluster.dir().join("notes"), 1, "")?;
+    wait_for("it waits", LONG, || async { locks.get("job").await.ok()??.waiting.pop() }).await?;
+    cluster.kill(0);
+    held.lost().await;
+    cluster.start_node(0)?;
+    ensure!(waiter.code(LONG).await? == Some(0));
     cluster.finish().await
 }
 

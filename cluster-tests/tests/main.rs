@@ -1,5 +1,6 @@
 //! All tests against clusters of real processes, in one binary; one file a property.
 
+mod backup;
 mod bad_frames;
 mod bad_input;
 mod bad_start;

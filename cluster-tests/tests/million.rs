@@ -107,7 +107,7 @@ async fn caught_up(
 }
 
 /// Writes all keys, from many writers at once; each time other values.
-async fn load(cluster: &Cluster, keys: usize, time: u32) -> anyhow::Result<()> {
+pub(crate) async fn load(cluster: &Cluster, keys: usize, time: u32) -> anyhow::Result<()> {
     let clients: Vec<Client> = (0..CLIENTS).map(|_| cluster.client()).collect();
     let object = clients[0].state().get_object_id("million", "Load").await?;
     let next = Arc::new(AtomicUsize::new(0));
@@ -192,13 +192,13 @@ impl Probe {
 }
 
 /// What the kernel says that a process takes.
-struct Memory {
-    now_kib: u64,
-    most_kib: u64,
+pub(crate) struct Memory {
+    pub(crate) now_kib: u64,
+    pub(crate) most_kib: u64,
 }
 
 impl Memory {
-    fn of(pid: u32) -> anyhow::Result<Memory> {
+    pub(crate) fn of(pid: u32) -> anyhow::Result<Memory> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let field = |name: &str| -> anyhow::Result<u64> {
             let line = status.lines().find_map(|line| line.strip_prefix(name));

@@ -129,3 +129,33 @@ async fn logs_are_json_where_that_is_asked_for() -> anyhow::Result<()> {
     ensure!(leads.context("it leads")?["term"].is_u64(), "the term is a field: {leads:?}");
     cluster.finish().await
 }
+
+/// A unit of `Type=notify` must start while the other machines are still down.
+#[test]
+fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()> {
+    use holdfast_cluster_tests::{NodeProcess, ports};
+    let (dir, ports) = (tempfile::tempdir()?, ports::reserve(3)?);
+    let path = |name| dir.path().join(name).to_string_lossy().into_owned();
+    let manager = std::os::unix::net::UnixDatagram::bind(path("notify"))?;
+    manager.set_read_timeout(Some(std::time::Duration::from_secs(30)))?;
+    let [client, peer, nobody] = [0, 1, 2].map(|nth| ports[nth].address());
+    let args = [
+        "serve",
+        "--data-dir",
+        &path("data"),
+        "--client-addr",
+        &client,
+        "--peer-addr",
+        &peer,
+        "--join",
+        &nobody,
+    ];
+    let env = vec![("NOTIFY_SOCKET".to_owned(), path("notify"))];
+    let mut node = NodeProcess::new(args.map(str::to_owned).into(), env, &dir.path().join("log"))?;
+    node.start()?;
+    let mut said = [0; 64];
+    manager.recv(&mut said)?;
+    ensure!(said.starts_with(b"READY=1"));
+    std::net::TcpStream::connect(client)?;
+    Ok(())
+}

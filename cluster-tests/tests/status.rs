@@ -45,7 +45,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
         }
         let [a, b] = gone;
         let bring_back = format!(
-            "   help: bring back {a} or {b}. Nothing is lost; stale reads work with --local."
+            "   help: bring back {a} or {b}. Stale reads work with --local. If disks are lost: holdfast help no-quorum"
         );
         ensure!(help == bring_back, "{help}");
     }

@@ -50,6 +50,7 @@ pub use apply::admit::Admission;
 pub use apply::connectors::{Command, Event, Reply};
 pub use apply::entry::{Entry, Origin, Request, Response};
 pub use apply::machine::{Applied, Payload};
+pub use apply::successor::Succession;
 pub use apply::{import, inspect, sessions};
 pub use connectors::ownership::{changesources, locks, masters};
 /// The name of [`values`] in programs that were written for commit ea948bb.
@@ -57,7 +58,7 @@ pub use connectors::ownership::{changesources, locks, masters};
 pub use connectors::values as state;
 pub use connectors::values::edit::Edit;
 pub use connectors::values::{self, creators};
-pub use connectors::{fenced, objects, stm};
+pub use connectors::{backups, fenced, objects, stm};
 pub use ground::chunks::{BodyChange, Hash};
 pub use ground::encoding::CodecError;
 pub use ground::fault::Fault;

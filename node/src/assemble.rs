@@ -78,6 +78,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     let Parts { config, dir, peers, forms, is_moved, stop_reason } = parts;
     let Opened { log, raft_log, store, machine } = open(&dir).await?;
     let applied = machine.applied();
+    applied.fit_history(config.quota_bytes);
     let snapshots = Arc::new(SnapshotCounters::default());
     let in_doubt = take_stock(&peers, &raft_log, &applied, is_moved).await?;
     let pace = Pace::new(

@@ -18,6 +18,8 @@
 mod admission;
 mod alarm;
 mod assemble;
+#[cfg(not(feature = "sim"))]
+pub mod backup;
 pub mod config;
 mod digests;
 #[cfg(not(feature = "sim"))]
@@ -40,6 +42,8 @@ mod quota;
 mod raft;
 mod read;
 mod readiness;
+#[cfg(not(feature = "sim"))]
+pub mod rescue;
 mod runtime;
 #[cfg(not(feature = "sim"))]
 mod serve;

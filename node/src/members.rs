@@ -128,7 +128,26 @@ impl Node {
     pub(crate) async fn remove(&self, node_id: u64, deadline: Instant) -> Result<(), Refused> {
         let _change = self.changing.lock().await;
         self.must_lead()?;
+        // A leader that was just elected may not have heard from every live voter yet.
+        if self.must_keep_quorum(&self.raft.voter_ids().collect(), node_id).is_err() {
+            runtime::sleep(Duration::from_millis(self.config.election_max_ms)).await;
+            self.must_lead()?;
+        }
         self.take_out(node_id, deadline).await
+    }
+
+    /// Hands over the lead if this node is the one to be removed, and returns the new leader once that is
+    /// ready. A leader can remove itself, but writes then wait for an election.
+    pub(crate) async fn make_way(&self, leaving: u64, deadline: Instant) -> Option<Member> {
+        if leaving != self.peers.own().node_id {
+            return None;
+        }
+        self.must_keep_quorum(&self.raft.voter_ids().collect(), leaving).ok()?;
+        let election = runtime::now() + Duration::from_millis(self.config.election_max_ms);
+        self.move_lead(None, deadline.min(election)).await.ok()?;
+        self.read(false, deadline).await.ok()?;
+        let Leader::Other(heir) = self.lead.borrow().leader else { return None };
+        self.peers.roster().member(heir)
     }
 
     /// Takes a node out, or goes on with that. The caller sees to it that nobody else changes the members.

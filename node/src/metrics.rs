@@ -308,6 +308,13 @@ impl Now {
             &Unit::Seconds,
             [([], Duration::from_millis(state.header().clock_ms).as_secs_f64())],
         )?;
+        let backup_ms = self.checked(holdfast_machine::backups::last_wall_ms(&state))?;
+        page.gauge_in(
+            "last_backup_timestamp",
+            "Time of the last backup since 1970; 0 if there is none",
+            &Unit::Seconds,
+            [([], Duration::from_millis(backup_ms).as_secs_f64())],
+        )?;
         page.gauge("sessions", "Open client sessions", sessions)?;
         page.gauge("leases", "Live leases of masters", leases)?;
         page.gauge("changesources", "Change sources", counts.total)?;

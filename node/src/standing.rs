@@ -39,6 +39,8 @@ pub(crate) enum Unfit {
     Forgot(String),
     /// The cluster goes on without it.
     Removed,
+    /// This other cluster was recovered from its own.
+    Replaced(String),
 }
 
 /// Says so if the members are recorded at one address. Releases before level 2 took every answer from
@@ -75,6 +77,9 @@ pub(crate) async fn ask(peers: &Peers) -> Result<(), Unfit> {
 
 /// What an answer means for this node.
 pub(crate) fn judge(peers: &Peers, answer: &peer::HelloResponse) -> Result<(), Unfit> {
+    if holdfast_proto::succeeds(&answer.cluster_id, &peers.own().cluster_id) {
+        return Err(Unfit::Replaced(answer.cluster_id.clone()));
+    }
     if answer.cluster_id != peers.own().cluster_id {
         return Ok(());
     }

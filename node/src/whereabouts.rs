@@ -5,7 +5,7 @@
 //! wherever they may be, which tells them where it is, and tells those at the endpoints that it was
 //! given: whoever hears it passes it on. One member that all others find is enough.
 //!
-//! Invariant: a node that learns that it was removed, or has forgotten something, stops.
+//! Invariant: a node that learns that it was removed, has forgotten something, or is in a replaced cluster, stops.
 
 use std::time::Duration;
 
@@ -34,6 +34,9 @@ pub(crate) async fn news(node: &Node, client: &str, peer: &str) -> Result<News, 
     let own = node.peers.own().node_id;
     loop {
         runtime::sleep(LOOK_EVERY).await;
+        if let Some(successor) = node.peers.roster().successor.get() {
+            return Err(Unfit::Replaced(successor.clone()));
+        }
         let has_leader = !matches!(node.lead.borrow().leader, Leader::None);
         if !has_leader {
             standing::ask(&node.peers).await?;

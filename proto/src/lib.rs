@@ -17,6 +17,15 @@
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
+/// Whether the cluster `new` was recovered from `old`, so that `old` must no longer be used.
+///
+/// Both are ids as in `ResponseHeader.cluster_id`. Their last two groups are 62 random bits, which only a
+/// recovery keeps, and they begin with a time (RFC 9562, version 7).
+pub fn succeeds(new: &str, old: &str) -> bool {
+    let [ours, theirs] = [new, old].map(|id| id.splitn(4, '-').nth(3));
+    ours.is_some() && ours == theirs && new > old
+}
+
 /// The client API: one service for each connector, and `Cluster` for sessions and members.
 pub mod v1 {
     #![expect(missing_docs, reason = "generated from documented definitions")]

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Union
 from holdfast._engine import boottime, task
 from holdfast._wire import calls, locks_pb2
 from holdfast.changesources import LockFence
-from holdfast.errors import Header, HoldfastError, LeaseLost, LockTaken
+from holdfast.errors import Header, HoldfastError, LeaseLost, LockTaken, NotApplied, OutcomeUnknown
 from holdfast.lease import LeaseHolder
 from holdfast.masters import Lease, malformed
 from holdfast.watch import LockChanged, LockFilter
@@ -122,22 +122,16 @@ class Locks:
             return Lease(opened.lease_id, 0, ttl_ms / 1000)
 
         until = None if wait is None else boottime.now() + wait
+        has_lost_its_place = False
         while True:
-            lease = await LeaseHolder.open_with(self._context, open_lease, ttl)
-            left = None if until is None else max(until - boottime.now(), 0.0)
             try:
-                held = await self._acquire(lease, name, slots, left)
-            except LeaseLost:
-                if left == 0.0:
+                lease = await LeaseHolder.open_with(self._context, open_lease, ttl)
+                return await self._hold_under(lease, name, slots, until)
+            except (LeaseLost, NotApplied, OutcomeUnknown) as error:
+                # Cut off or suspended for too long: to the end of the line, once a node answers.
+                has_lost_its_place |= isinstance(error, LeaseLost)
+                if not has_lost_its_place or (until is not None and boottime.now() >= until):
                     raise
-                continue  # Cut off or suspended for too long: to the end of the line.
-            except BaseException:
-                _give_up(lease)
-                raise
-            if held is None:
-                await _close(lease)
-                raise LockTaken(name)
-            return held
 
     async def get(self, name: str) -> Lock | None:
         """Returns a lock, or None if nobody holds it or waits for it."""
@@ -168,6 +162,21 @@ class Locks:
             namespace=self._context.namespace, name=fence.lock, token=fence.token
         )
         return (await self._context.write(calls.RELEASE_LOCK, request)).released
+
+    async def _hold_under(
+        self, lease: LeaseHolder, name: str, slots: Slots, until: float | None
+    ) -> HeldLock:
+        """Ends the lease unless it gets the lock."""
+        left = None if until is None else max(until - boottime.now(), 0.0)
+        try:
+            held = await self._acquire(lease, name, slots, left)
+        except BaseException:
+            _give_up(lease)
+            raise
+        if held is None:
+            await _close(lease)
+            raise LockTaken(name)
+        return held
 
     async def _acquire(
         self, lease: LeaseHolder, name: str, slots: Slots, seconds: float | None

@@ -33,7 +33,16 @@ pub(crate) fn parse(words: Vec<OsString>) -> Result<Args, clap::Error> {
 
 /// What clap makes of a command line.
 pub(crate) fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    command().try_get_matches_from(in_order(words))
+    let (words, mut command) = (in_order(words), command());
+    if words.iter().any(|word| word == "--") {
+        // `lock release -- make` runs a command under the lock "release"; it does not release the lock "make".
+        let unspeakable = |verb: Command| {
+            let name = format!("\0{}", verb.get_name());
+            verb.name(name).alias(None).hide(true)
+        };
+        command = command.mut_subcommand("lock", |lock| lock.mut_subcommands(unspeakable));
+    }
+    command.try_get_matches_from(words)
 }
 
 /// The same words, with early options behind the command.

@@ -10,6 +10,7 @@ mod local;
 mod lock;
 mod nouns;
 mod object;
+mod rescue;
 mod serve;
 
 use std::time::Duration;
@@ -33,6 +34,7 @@ pub(crate) use nouns::{
     WatchArgs,
 };
 pub(crate) use object::{AboutArgs, Entry as MetadataEntry, ObjectArgs, ObjectVerb};
+pub(crate) use rescue::{BackupArgs, RecoverArgs, RestoreArgs};
 pub(crate) use serve::{ConfigArgs, ConfigVerb, FormArgs, ServeArgs};
 
 /// How long a command tries if it is not told.
@@ -74,8 +76,14 @@ pub(crate) enum Command {
     Config(ConfigArgs),
     /// Show whether the cluster is healthy
     Status(StatusArgs),
-    /// List and remove members, move the leadership
+    /// List, remove and replace members, move the leadership
     Members(MembersArgs),
+    /// Write all data of the cluster to a file, while writes continue
+    Backup(BackupArgs),
+    /// Make a new cluster from a backup
+    Restore(RestoreArgs),
+    /// Make a new cluster from a surviving node, when the majority is lost for good
+    Recover(RecoverArgs),
     /// Read and write object state
     State(StateArgs),
     /// List, claim, release and move change sources

@@ -51,6 +51,11 @@ pub(crate) enum MembersVerb {
         /// n2
         node: NodeRef,
     },
+    /// Remove a dead node, and print the command with which a new machine takes its place
+    Replace {
+        /// n2
+        node: NodeRef,
+    },
     /// Move the leadership to another node
     Lead {
         /// The new leader, a voter [default: the most up-to-date voter]

@@ -59,7 +59,7 @@ pub(crate) struct ServeArgs {
     /// Log entries kept after a snapshot, for nodes that were away
     #[arg(long, env = "HOLDFAST_LOG_KEEP_ENTRIES", value_name = "N")]
     pub(crate) log_keep_entries: Option<u64>,
-    /// Maximum size of the state, in bytes; growth beyond it is refused [default: 2147483648]
+    /// Maximum size of the state, in bytes; growth beyond it is refused [default: 2147483648, less under a memory limit]
     #[arg(long, env = "HOLDFAST_QUOTA_BYTES", value_name = "N")]
     pub(crate) quota_bytes: Option<u64>,
     /// Minimum free disk space, in bytes; growth is refused below it [default: 268435456]

@@ -54,7 +54,7 @@ fn text(formed: &Formed, config: Option<&Path>) -> String {
 }
 
 /// A path as a POSIX shell reads it.
-fn quoted(path: &Path) -> String {
+pub(super) fn quoted(path: &Path) -> String {
     let path = path.display().to_string();
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+:,@%=".contains(c);
     match path.chars().all(is_plain) {

@@ -30,13 +30,9 @@ pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
         }
         Some(MembersVerb::Remove { node }) => {
             let removed = remove(&connection, *node).await?;
-            let local = endpoints::local(&args.call.cluster)?;
-            let retired = match local {
-                Some((places, _)) => signals::retire(&places, &removed.endpoint).await?,
-                None => None,
-            };
-            removed.print(retired, output);
+            removed.print(retire(args, &removed).await?, output);
         }
+        Some(MembersVerb::Replace { node }) => replace(&connection, args, *node, output).await?,
         Some(MembersVerb::Lead { node }) => {
             lead(&connection, &endpoints, *node, timeout, output).await?;
         }
@@ -143,19 +139,79 @@ impl Removed {
 
 async fn remove(connection: &Connection, node: NodeRef) -> Outcome<Removed> {
     let members = connection.call(connection.client.cluster().members()).await?;
-    let id = match node {
-        NodeRef::Id(id) => id,
-        NodeRef::Leader => members.header.leader_id,
-    };
-    let Some(member) = members.members.iter().find(|member| member.node_id == id) else {
-        return Err(no_member(&members, id));
-    };
+    let member = find(&members, node)?;
+    let id = member.node_id;
     connection.call(connection.client.cluster().remove(id)).await?;
     Ok(Removed {
         name: node_name(id),
         endpoint: member.client_endpoint.clone(),
         voters_left: members.members.iter().filter(|m| m.voter && m.node_id != id).count(),
     })
+}
+
+/// Stops a removed node of a local cluster; returns where its data is kept.
+async fn retire(args: &MembersArgs, removed: &Removed) -> Outcome<Option<PathBuf>> {
+    match endpoints::local(&args.call.cluster)? {
+        Some((places, _)) => signals::retire(&places, &removed.endpoint).await,
+        None => Ok(None),
+    }
+}
+
+async fn replace(
+    connection: &Connection,
+    args: &MembersArgs,
+    node: NodeRef,
+    output: Output,
+) -> Outcome<()> {
+    let members = connection.call(connection.client.cluster().members()).await?;
+    let dead = find(&members, node)?;
+    let name = node_name(dead.node_id);
+    let seen = Probe::new(std::slice::from_ref(&dead.client_endpoint)).answering().await;
+    if !is_silent(dead, &seen) {
+        return Err(Failure::new(Code::Refused, format!("{name} is alive")).help(format!(
+            "join the new machine first, and then run holdfast members remove {name}"
+        )));
+    }
+    let removed = remove(connection, NodeRef::Id(dead.node_id)).await?;
+    retire(args, &removed).await?;
+    let line = match endpoints::local(&args.call.cluster)? {
+        Some((places, _)) => format!("holdfast local join{}", places.name_flag()),
+        None => join_line(&members, dead),
+    };
+    let text = format!(
+        "removed {name}; on a machine with its address and an empty data directory, run:\n\n  {line}"
+    );
+    output.answer(
+        &text,
+        || json!({ "schema": "holdfast.members.replace/v1", "node": name, "command": line }),
+    );
+    Ok(())
+}
+
+/// The command that starts a new node at the addresses of an old one.
+fn join_line(members: &Members, old: &Member) -> String {
+    let word = |text: &str| super::form::quoted(text.as_ref());
+    let others = members.members.iter().filter(|other| other.node_id != old.node_id);
+    let others: Vec<&str> = others.map(|other| other.client_endpoint.as_str()).collect();
+    let mut line = format!("holdfast serve --join {}", word(&others.join(",")));
+    for (kind, endpoint) in [("client", &old.client_endpoint), ("peer", &old.peer_endpoint)] {
+        line += &match endpoint.parse::<std::net::SocketAddr>() {
+            Ok(_) => format!(" --{kind}-addr {}", word(endpoint)),
+            Err(_) => {
+                let port = word(endpoint.rsplit(':').next().unwrap_or_default());
+                format!(" --{kind}-addr 0.0.0.0:{port} --advertise-{kind} {}", word(endpoint))
+            }
+        };
+    }
+    line
+}
+
+fn find(members: &Members, node: NodeRef) -> Outcome<&Member> {
+    let id = match node {
+        NodeRef::Id(id) => id,
+        NodeRef::Leader => members.header.leader_id,
+    };
+    members.members.iter().find(|member| member.node_id == id).ok_or_else(|| no_member(members, id))
 }
 
 fn no_member(members: &Members, id: u64) -> Failure {

@@ -1,5 +1,6 @@
 //! One file for each noun and verb of the command line that talks to a cluster.
 
+pub(crate) mod backup;
 mod buildbot_sql;
 pub(crate) mod changesource;
 pub(crate) mod config;
@@ -12,6 +13,8 @@ pub(crate) mod lock;
 pub(crate) mod master;
 pub(crate) mod members;
 pub(crate) mod object;
+pub(crate) mod recover;
+pub(crate) mod restore;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod stm;

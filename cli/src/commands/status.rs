@@ -19,12 +19,12 @@ use crate::output::{Format, Output, one_line, print_line};
 use crate::probe::Probe;
 use crate::roles::{self, can_fail, counted};
 use crate::status::{Assessment, NodeView, Verdict, look};
-use crate::units::{clock_time, millis};
+use crate::units::{clock_time, human, millis};
 
 /// How often `--watch` looks.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// How long `status` may ask about idle masters.
-const MASTERS_WITHIN: Duration = Duration::from_millis(100);
+const EXTRAS_WITHIN: Duration = Duration::from_millis(100);
 /// Moves to the upper left corner and clears the screen (ECMA-48: CUP, ED).
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
@@ -40,11 +40,15 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     match (output.format, assessment.failure()) {
         (Format::Text, Some(failure)) => Err(with_condition(failure, condition)),
         (_, failure) => {
-            let idle = match failure {
-                Some(_) => None,
-                None => idle_masters(endpoints, &args.namespace).await,
+            let (idle, backup) = match failure {
+                Some(_) => (None, None),
+                None => tokio::join!(
+                    idle_masters(endpoints.clone(), &args.namespace),
+                    last_backup(endpoints)
+                ),
             };
             let mut lines = vec![text(&assessment)];
+            lines.extend(backup.map(backup_line));
             lines.extend(condition.map(|c| format!("network  {c}")));
             lines.extend(idle.iter().flatten().map(|(master, reason)| {
                 format!("master {} is idle: {}", one_line(master), one_line(reason))
@@ -52,6 +56,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
             output.answer(&lines.join("\n"), || {
                 let mut json = with_network(json(&assessment), rules.as_ref());
                 json["masters_idle"] = json!(idle);
+                json["last_backup_unix_ms"] = json!(backup.map(|ms| ms.to_string()));
                 json
             });
             Ok(assessment.exit())
@@ -61,9 +66,21 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
 
 /// Why masters own nothing; none if no node says so in time, since the verdict does not wait for it.
 async fn idle_masters(endpoints: Vec<String>, namespace: &str) -> Option<Reasons> {
-    let client = Connection::to(endpoints, namespace, MASTERS_WITHIN).client.with_local_reads();
+    let client = Connection::to(endpoints, namespace, EXTRAS_WITHIN).client.with_local_reads();
     let reading = async { idle::reasons(&client, &client.masters().list().await?).await };
-    tokio::time::timeout(MASTERS_WITHIN, reading).await.ok()?.ok()
+    tokio::time::timeout(EXTRAS_WITHIN, reading).await.ok()?.ok()
+}
+
+/// When the last backup was taken; `None` if there is none, or if no node says so at once.
+async fn last_backup(endpoints: Vec<String>) -> Option<u64> {
+    let client = Connection::to(endpoints, "default", EXTRAS_WITHIN).client.with_local_reads();
+    tokio::time::timeout(EXTRAS_WITHIN, client.backups().last_unix_ms()).await.ok()?.ok()?
+}
+
+fn backup_line(unix_ms: u64) -> String {
+    let age =
+        (std::time::UNIX_EPOCH + Duration::from_millis(unix_ms)).elapsed().unwrap_or_default();
+    format!("last backup {} ago ({})", human(age), clock_time(unix_ms))
 }
 
 /// What is cut between the nodes of a local cluster; none if it is none, or has no network.

@@ -19,6 +19,7 @@ pub(crate) mod process;
 pub(crate) mod ps;
 pub(crate) mod ready;
 pub(crate) mod report;
+mod roll;
 pub(crate) mod signals;
 pub(crate) mod spawn;
 pub(crate) mod state_file;
@@ -39,6 +40,7 @@ pub(crate) async fn run(args: &LocalArgs, output: Output) -> Outcome<Exit> {
         LocalVerb::Stop { node } => signals::stop(&places, *node, output).await?,
         LocalVerb::Start { node } => signals::start(&places, *node, output).await?,
         LocalVerb::Restart { node } => signals::restart(&places, *node, output).await?,
+        LocalVerb::Roll { timeout } => roll::run(&places, *timeout, output).await?,
         LocalVerb::Pause { node } => signals::pause(&places, *node, output).await?,
         LocalVerb::Resume { node } => signals::resume(&places, *node, output).await?,
         LocalVerb::Partition { one_way, groups } => {

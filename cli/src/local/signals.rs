@@ -132,7 +132,7 @@ async fn wait_for(node: &LocalNode, state: ProcessState) {
     }
 }
 
-async fn stop_one(node: &LocalNode, output: Output) -> Outcome<()> {
+pub(super) async fn stop_one(node: &LocalNode, output: Output) -> Outcome<()> {
     let _waiting = Progress::start(output, format!("waiting for {} to stop", node.name()));
     ask_to_stop(node)?;
     if finish(node, stop_within()).await? == super::down::Ended::Killed {

@@ -44,6 +44,19 @@ async fn write_without_numbers_goes_on_in_the_new_cluster() -> Result<(), Error>
     Ok(())
 }
 
+// N6
+#[tokio::test]
+async fn client_never_goes_to_the_cluster_that_its_own_was_recovered_from() -> Result<(), Error> {
+    let node = Node::start(1).await;
+    let client = client(&[&node]);
+    client.state().get_object_id("name", "class").await?;
+    node.replace(&CLUSTER.replace("0192", "0191"));
+    let state = client.with_timeout(Duration::from_millis(300)).state();
+    let error = state.get_object_id("name", "class").await.expect_err("an older cluster");
+    assert!(error.to_string().contains("belongs to cluster 0191"), "{error}");
+    Ok(())
+}
+
 #[tokio::test]
 async fn numbers_of_the_old_cluster_are_refused_until_the_new_one_tells_them() -> Result<(), Error>
 {

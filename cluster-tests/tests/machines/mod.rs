@@ -4,10 +4,14 @@
 
 mod false_quorum;
 mod form_again;
+mod load;
 mod lost;
+mod maintenance;
+mod migration;
 mod moved;
 mod old_data;
 mod older_copy;
+mod recovery;
 mod removed;
 mod three_machines;
 mod upgrade;

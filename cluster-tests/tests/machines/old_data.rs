@@ -56,6 +56,23 @@ async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// `format-1.backup` is a backup of that directory, with its time set to 0 so that any clock is ahead of it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> {
+    let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
+    let mut restore = Command::new(holdfast()?);
+    restore
+        .arg("restore")
+        .arg(data.join("format-1.backup"))
+        .arg("--data-dir")
+        .arg(dir.path().join("data"));
+    let ended = restore.output()?;
+    ensure!(ended.status.success(), "{ended:?}");
+    let node = Node::start(&holdfast()?, dir.path(), "--moved").await?;
+    ensure!(node.contents().await? == std::fs::read_to_string(data.join("ea948bb.txt"))?);
+    Ok(())
+}
+
 /// Fills a directory with the released program, and writes down what is in it.
 async fn record(program: &Path, archive: &Path, contents: &Path) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -67,21 +84,21 @@ async fn record(program: &Path, archive: &Path, contents: &Path) -> anyhow::Resu
     tar(&["--sparse", "-czf", &archive, "-C", &dir, "data"])
 }
 
-fn tar(args: &[&str]) -> anyhow::Result<()> {
+pub(super) fn tar(args: &[&str]) -> anyhow::Result<()> {
     let status = Command::new("tar").args(args).status().context("run tar")?;
     ensure!(status.success(), "tar {}", args.join(" "));
     Ok(())
 }
 
 /// One node on that directory.
-struct Node {
-    process: NodeProcess,
+pub(super) struct Node {
+    pub(super) process: NodeProcess,
     endpoint: String,
     _ports: Vec<ports::Port>,
 }
 
 impl Node {
-    async fn start(program: &Path, dir: &Path, how: &str) -> anyhow::Result<Node> {
+    pub(super) async fn start(program: &Path, dir: &Path, how: &str) -> anyhow::Result<Node> {
         let ports = ports::reserve(2)?;
         let (endpoint, peer) = (ports[0].address(), ports[1].address());
         let data: PathBuf = dir.join("data");
@@ -103,17 +120,17 @@ impl Node {
         Ok(node)
     }
 
-    fn client(&self) -> Client {
+    pub(super) fn client(&self) -> Client {
         Client::connect(ClientConfig::new([self.endpoint.clone()]))
     }
 
-    async fn raw(&self) -> anyhow::Result<Raw> {
+    pub(super) async fn raw(&self) -> anyhow::Result<Raw> {
         let channel = Channel::from_shared(format!("http://{}", self.endpoint))?.connect().await?;
         Raw::on(channel).await
     }
 
     /// Something of everything that a cluster keeps.
-    async fn fill(&self) -> anyhow::Result<()> {
+    pub(super) async fn fill(&self) -> anyhow::Result<()> {
         let client = self.client();
         let state = client.state();
         let object = state.get_object_id(OBJECT.0, OBJECT.1).await?;
@@ -157,7 +174,7 @@ impl Node {
 
     /// The recorded session sends its last write again, and is told what it was told then: not that the
     /// value is there already.
-    async fn answers_again(&self) -> anyhow::Result<()> {
+    pub(super) async fn answers_again(&self) -> anyhow::Result<()> {
         let state = self.client().state();
         let object = state.find_object_id(OBJECT.0, OBJECT.1).await?.context("its object")?;
         let session = state.get(object, "session").await?.context("the session")?.bytes;
@@ -168,12 +185,12 @@ impl Node {
         Ok(())
     }
 
-    fn store(&self) -> ClusterStore {
+    pub(super) fn store(&self) -> ClusterStore {
         ClusterStore::new(ClientConfig::new([self.endpoint.clone()]))
     }
 
     /// Everything that it holds, a line each.
-    async fn contents(&self) -> anyhow::Result<String> {
+    pub(super) async fn contents(&self) -> anyhow::Result<String> {
         let client = self.client();
         let mut text = String::new();
         let mut rows = client.state().export().await?;
@@ -219,7 +236,7 @@ impl Node {
 }
 
 /// Text that is long, compresses well, and is nowhere the same.
-fn lines(what: &str) -> Vec<u8> {
+pub(super) fn lines(what: &str) -> Vec<u8> {
     let lines = (0..).flat_map(|number| format!("{what} {number}\n").into_bytes());
     lines.take(LARGE_BYTES).collect()
 }

@@ -32,21 +32,7 @@ fn its_commands_make_a_cluster() -> anyhow::Result<()> {
 #[test]
 fn its_unit_file_makes_a_cluster_and_a_machine_is_replaced() -> anyhow::Result<()> {
     machines::test(3, async |site| {
-        settle_in(site)?;
-        let unit = blocks("As a service", "ini")?.concat();
-        let blocks_before = blocks("As a service", "sh")?;
-        let [everywhere, first] = &blocks_before[..] else { unreachable!("{blocks_before:?}") };
-        for machine in site.machines() {
-            run(machine, everywhere)?;
-            if machine.number() == 1 {
-                run(machine, first)?;
-            }
-            let unit = unit_of(machine, &unit);
-            run(machine, &format!("cat >/etc/systemd/system/holdfast.service <<'END'\n{unit}END"))?;
-            run(machine, "systemctl enable --now holdfast")?;
-        }
-        let check = blocks("Set-up", "sh")?.pop().context("the check is the last")?;
-        healthy(site.machine(1), &check).await?;
+        let check = install(site).await?;
 
         let replace = blocks("Replacing a machine", "sh")?.concat();
         let (remove, join) = replace.split_once('\n').context("two commands")?;
@@ -75,6 +61,26 @@ fn the_script_of_the_checkout_joins_from_another_machine() -> anyhow::Result<()>
     })
 }
 
+/// Sets the cluster up as a service; returns the command that checks it.
+pub(super) async fn install(site: &Site) -> anyhow::Result<String> {
+    settle_in(site)?;
+    let unit = blocks("As a service", "ini")?.concat();
+    let blocks_before = blocks("As a service", "sh")?;
+    let [everywhere, first] = &blocks_before[..] else { unreachable!("{blocks_before:?}") };
+    for machine in site.machines() {
+        run(machine, everywhere)?;
+        if machine.number() == 1 {
+            run(machine, first)?;
+        }
+        let unit = unit_of(machine, &unit);
+        run(machine, &format!("cat >/etc/systemd/system/holdfast.service <<'END'\n{unit}END"))?;
+        run(machine, "systemctl enable --now holdfast")?;
+    }
+    let check = blocks("Set-up", "sh")?.pop().context("the check is the last")?;
+    healthy(site.machine(1), &check).await?;
+    Ok(check)
+}
+
 /// Gives the machines the addresses of the page.
 fn settle_in(site: &Site) -> anyhow::Result<()> {
     site.machines().iter().try_for_each(|machine| {
@@ -84,7 +90,7 @@ fn settle_in(site: &Site) -> anyhow::Result<()> {
 }
 
 /// Runs commands of the page; nodes in the foreground are left running.
-fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
+pub(super) fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
     let leave = |line: &str| match line.starts_with("holdfast serve ") {
         true => format!("{line} >>/root/log 2>&1 &\n"),
         false => format!("{line}\n"),
@@ -95,12 +101,12 @@ fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
 }
 
 /// Waits until the check of the page says that one more node can fail.
-async fn healthy(machine: &Machine, check: &str) -> anyhow::Result<()> {
+pub(super) async fn healthy(machine: &Machine, check: &str) -> anyhow::Result<()> {
     says(machine, check, "One more node can fail").await
 }
 
 /// Waits until a command prints this.
-async fn says(machine: &Machine, command: &str, text: &str) -> anyhow::Result<()> {
+pub(super) async fn says(machine: &Machine, command: &str, text: &str) -> anyhow::Result<()> {
     let mut last = String::new();
     let what = format!("{command} says {text}");
     let ready = wait_for(&what, SETTLE_MAX, || {
@@ -120,7 +126,12 @@ fn unit_of(machine: &Machine, unit: &str) -> String {
 
 /// The blocks of the page in a language, under a heading.
 fn blocks(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/three-machines.md");
+    blocks_of("three-machines.md", heading, language)
+}
+
+/// The same of any page.
+pub(super) fn blocks_of(page: &str, heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
     let page = std::fs::read_to_string(page)?;
     let (_, section) = page.split_once(&format!("\n## {heading}\n")).context("the heading")?;
     let section = section.split("\n## ").next().unwrap_or_default();

@@ -1,27 +1,18 @@
 //! From the released program to this one, node by node, and back as long as that is possible.
 
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::State;
 use holdfast_cluster_tests::machines::{self, Machine, Site, released};
 use holdfast_cluster_tests::{holdfast, report, scale, wait_for};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 
+use super::load::Load;
 use super::{
-    OBJECT, REFUSED_FOR, SETTLE_MAX, all_there, client_of, leader, one_leader_a_term, peer_addr,
-    start, voters, votes, write,
+    REFUSED_FOR, SETTLE_MAX, all_there, client_of, leader, one_leader_a_term, peer_addr, start,
+    voters, votes, write,
 };
 
-/// Those who write all the time.
-const WRITERS: u64 = 64;
-/// Clients, and so sessions and connections, that they share.
-const CLIENTS: u64 = 8;
-/// Acknowledged writes between two steps of an upgrade.
-const WRITES_PER_STEP: u64 = 2_000;
 /// Where the released program says that it is for other nodes, if nobody tells it.
 const LOOPBACK: &str = "127.0.0.1:7481";
 
@@ -47,11 +38,17 @@ fn nodes_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 let refused = added.expect_err("an entry that older nodes cannot read");
                 let reason = refused.reason().unwrap_or_default();
                 ensure!(["UPGRADE_PENDING", "UNIMPLEMENTED"].contains(&reason), "{refused}");
+                let refused =
+                    client.locks().hold("job", &Default::default()).await.expect_err("the same");
+                ensure!(
+                    matches!(refused.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")),
+                    "{refused}"
+                );
             }
         }
         let adds = async || load.state.add(load.object, "sum", 1).await.ok();
         wait_for("all nodes know the newest calls", SETTLE_MAX, adds).await?;
-        let written = load.end().await?;
+        let (written, _) = load.end().await?;
         report("upgrade of three nodes under 64 writers", format!("{written} writes, 0 failed"));
 
         // There is no way back: the old program says it, and harms nobody.
@@ -178,60 +175,4 @@ async fn has_everything(site: &Site) -> anyhow::Result<()> {
         voters(&status).iter().all(|voter| voter.matched_index >= last).then_some(())
     })
     .await
-}
-
-/// Writers that go on until told to end.
-struct Load {
-    acknowledged: Arc<AtomicU64>,
-    is_over: watch::Sender<bool>,
-    writers: JoinSet<anyhow::Result<(String, u64)>>,
-    object: i64,
-    state: State,
-}
-
-impl Load {
-    async fn start(site: &Site) -> anyhow::Result<Load> {
-        let state = site.client().state();
-        let object = state.get_object_id(OBJECT.0, OBJECT.1).await?;
-        let (is_over, over) = watch::channel(false);
-        let acknowledged = Arc::new(AtomicU64::new(0));
-        let mut writers = JoinSet::new();
-        for _ in 0..CLIENTS {
-            let state = site.client().state();
-            for _ in 0..WRITERS / CLIENTS {
-                let key = format!("writer-{}", writers.len());
-                let (state, over) = (state.clone(), over.clone());
-                let acknowledged = Arc::clone(&acknowledged);
-                writers.spawn(async move {
-                    let mut number = 0;
-                    while !*over.borrow() {
-                        number += 1;
-                        let written = state.set(object, &key, number.to_string()).await;
-                        written.with_context(|| format!("write {number} of {key}"))?;
-                        acknowledged.fetch_add(1, Ordering::Relaxed);
-                    }
-                    Ok((key, number))
-                });
-            }
-        }
-        Ok(Load { acknowledged, is_over, writers, object, state })
-    }
-
-    /// Waits until many more writes were acknowledged.
-    async fn go_on(&self) -> anyhow::Result<()> {
-        let goal = self.acknowledged.load(Ordering::Relaxed) + WRITES_PER_STEP;
-        let is_there = async || (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(());
-        wait_for("writes go on", SETTLE_MAX, is_there).await
-    }
-
-    /// Ends the writers. Not one of their calls may have failed, and all that they wrote is there.
-    async fn end(mut self) -> anyhow::Result<u64> {
-        self.is_over.send_replace(true);
-        while let Some(ended) = self.writers.join_next().await {
-            let (key, last) = ended??;
-            let value = self.state.get(self.object, &key).await?.context("a key is gone")?.bytes;
-            ensure!(value == last.to_string().into_bytes(), "the last write of {key} is lost");
-        }
-        Ok(self.acknowledged.load(Ordering::Relaxed))
-    }
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::apply::{import, sessions};
 use crate::connectors::ownership::{changesources, locks, masters};
 use crate::connectors::values::{self, creators};
-use crate::connectors::{fenced, objects, stm};
+use crate::connectors::{backups, fenced, objects, stm};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::level;
 use crate::ground::operation::{Context, Operation};
@@ -47,6 +47,8 @@ connectors! {
     9 Locks(locks), keeps rows, serves queues, reports Lock;
     /// Writes under a lock.
     10 Fenced(fenced);
+    /// The time of the last backup.
+    11 Backups(backups);
 }
 
 /// How the rows of a connector are inspected.

@@ -83,8 +83,7 @@ impl Request {
     /// `random` decides where session ids begin. It must differ from cluster to cluster, as a hash of the cluster's
     /// id does: two clusters with the same number would take each other's sessions for their own.
     pub fn raise(level: u32, random: u64) -> Request {
-        let (min, max) = (limits::SESSIONS_FROM_MIN, limits::SESSIONS_FROM_MAX);
-        let sessions_from = min + random % (max - min + 1);
+        let sessions_from = sessions_from(random);
         let command = Command::Level(level::Command::Raise { level, sessions_from });
         Request { origin: None, command }
     }
@@ -145,6 +144,12 @@ impl Request {
         const FIXED_BYTES: usize = 112;
         FIXED_BYTES + self.command.text_bytes()
     }
+}
+
+/// The number that session ids begin behind, for any random bits.
+pub(crate) fn sessions_from(random: u64) -> u64 {
+    let (min, max) = (limits::SESSIONS_FROM_MIN, limits::SESSIONS_FROM_MAX);
+    min + random % (max - min + 1)
 }
 
 impl Response {

@@ -8,3 +8,4 @@ pub mod import;
 pub mod inspect;
 pub(crate) mod machine;
 pub mod sessions;
+pub(crate) mod successor;

@@ -1,6 +1,7 @@
 //! What requests do, each kind in its own room. Connectors know the ground, and each other where one checks what
 //! another keeps.
 
+pub mod backups;
 pub mod fenced;
 pub mod objects;
 pub(crate) mod ownership;

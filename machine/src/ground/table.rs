@@ -372,6 +372,8 @@ pub(crate) enum Counter {
     Uploads = 6,
     /// The number that session ids begin behind; there is none, which reads as 0, before feature level 2.
     SessionsFrom = 7,
+    /// The wall-clock time of the last backup, in milliseconds since 1970.
+    BackupWallMs = 8,
 }
 
 impl Counter {
@@ -411,6 +413,7 @@ impl Counter {
             Counter::StoredObjects => "stored object ids",
             Counter::Uploads => "uploads",
             Counter::SessionsFrom => "session ids",
+            Counter::BackupWallMs => "time of the last backup",
         }
     }
 }

@@ -23,6 +23,8 @@ pub(crate) fn all() -> Frozen {
         level(),
         locks(),
         fenced(),
+        // Since feature level 3.
+        vec![(Command::Backups(holdfast_machine::backups::Command::Note), "0b00")],
     ]
     .concat()
 }

@@ -21,6 +21,8 @@ pub(crate) fn all() -> Frozen {
         level(),
         locks(),
         fenced(),
+        // Since feature level 3.
+        vec![(Reply::Backups(holdfast_machine::backups::Reply::Noted), "0b00")],
     ]
     .concat()
 }

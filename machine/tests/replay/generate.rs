@@ -173,6 +173,7 @@ impl Generator {
             | Reply::Import(_)
             | Reply::Stm(_)
             | Reply::Level(_)
+            | Reply::Backups(_)
             | Reply::Fenced(_) => {}
         }
     }

@@ -17,6 +17,7 @@ mod locks;
 mod model;
 mod random;
 mod stored;
+mod successor;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,6 +100,7 @@ impl History {
         }
         self.restart();
         self.audit();
+        successor::check(&self.leader);
         self.seen
     }
 

@@ -251,6 +251,9 @@ impl Service for Calls {
             return self.dial(&leader).await?.remove_member(forwarded(request)).await;
         }
         let deadline = deadline(request.metadata());
+        if let Some(heir) = self.0.make_way(request.get_ref().node_id, deadline).await {
+            return self.dial(&heir).await?.remove_member(forwarded(request)).await;
+        }
         let removed = self.0.remove(request.get_ref().node_id, deadline).await;
         removed.map_err(|refused| self.0.change_refused(&refused))?;
         let header = Some(self.0.header_of(&self.0.applied.state()));

@@ -118,6 +118,7 @@ mod tests {
         let known = [
             v1::state_server::SERVICE_NAME,
             v1::locks_server::SERVICE_NAME,
+            v1::backups_server::SERVICE_NAME,
             v1::masters_server::SERVICE_NAME,
             v1::change_sources_server::SERVICE_NAME,
             v1::cluster_server::SERVICE_NAME,

@@ -3,6 +3,7 @@
 //! Each connector has one file. The API and the log are separate formats; they meet here only.
 
 mod attach;
+mod backups;
 mod changesources;
 mod cluster;
 pub(crate) mod door;
@@ -14,7 +15,7 @@ mod health;
 mod locks;
 mod masters;
 mod objects;
-mod own_cluster;
+pub(crate) mod own_cluster;
 pub(crate) mod peer;
 mod pipeline;
 mod state;
@@ -50,6 +51,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(v1::masters_server::MastersServer::new(calls.clone()))
         .add_service(v1::change_sources_server::ChangeSourcesServer::new(calls.clone()))
         .add_service(v1::locks_server::LocksServer::new(calls.clone()))
+        .add_service(v1::backups_server::BackupsServer::new(calls.clone()))
         .add_service(v1::cluster_server::ClusterServer::new(calls.clone()))
         .add_service(v1::objects_server::ObjectsServer::new(calls.clone()))
         .add_service(

@@ -19,7 +19,7 @@ use tonic::service::Routes;
 use crate::node::Node;
 
 /// Metadata that names the cluster, spelt like `ResponseHeader.cluster_id`.
-const CLUSTER: &str = "holdfast-cluster";
+pub(crate) const CLUSTER: &str = "holdfast-cluster";
 /// How much of a foreign name is repeated in the refusal, in characters: a cluster id has 36.
 const NAMED_CHARS_MAX: usize = 64;
 

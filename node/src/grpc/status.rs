@@ -282,6 +282,15 @@ impl Node {
         self.status_here(failure)
     }
 
+    /// The status of a backup that this node cannot read from its disk.
+    pub(super) fn backup_failed(&self, cause: &std::io::Error) -> Status {
+        let node = self.peers.own().node_id;
+        let message =
+            format!("n{node} cannot read its data: {cause}; take the backup from another node");
+        let (code, reason, applied) = (Code::DataLoss, "COPY_DAMAGED", Applied::No(Reach::Copy));
+        self.status_here(Failure { code, reason, message, applied, fields: Vec::new() })
+    }
+
     /// The status of an export or a listing whose reader does not keep up.
     pub(super) fn cut_off(&self, what: &str) -> Status {
         let failure = Failure {

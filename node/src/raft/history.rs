@@ -66,6 +66,17 @@ impl History {
         History::within(revision, BYTES_MAX)
     }
 
+    /// Remembers less beside a small quota, which means a small machine.
+    pub(crate) fn fit(&mut self, quota_bytes: u64) {
+        self.bytes_max = usize::try_from(quota_bytes / 2)
+            .map_or(BYTES_MAX, |half| half.clamp(BYTES_MAX / 8, BYTES_MAX));
+    }
+
+    /// Forgets everything, and begins again behind a state of this revision.
+    pub(crate) fn restart(&mut self, revision: u64) {
+        *self = History::within(revision, self.bytes_max);
+    }
+
     fn within(revision: u64, bytes_max: usize) -> History {
         let (oldest, newest) = (revision + 1, revision);
         History { revisions: VecDeque::new(), bytes: 0, bytes_max, oldest, newest }

@@ -85,6 +85,11 @@ impl Applied {
         history.behind(revision, bytes_max)
     }
 
+    /// See [`History::fit`].
+    pub(crate) fn fit_history(&self, quota_bytes: u64) {
+        self.history.write().expect("no code panics while it holds this lock").fit(quota_bytes);
+    }
+
     /// Follows the revision up to which the history goes; ends when the node stops.
     pub(crate) fn watch_revision(&self) -> watch::Receiver<u64> {
         let revision = self.revision.lock().expect("no code panics while it holds this lock");
@@ -114,8 +119,8 @@ impl Applied {
     /// Publishes a state that did not come about here: there is no history up to it. Returns the
     /// state in whose place it is, all of whose rows may be the caller's to free.
     fn publish_installed(&self, state: State) -> State {
-        let history = History::new(state.header().revision);
-        *self.history.write().expect("no code panics while it holds this lock") = history;
+        let revision = state.header().revision;
+        self.history.write().expect("no code panics while it holds this lock").restart(revision);
         self.publish_behind_history(state)
     }
 
@@ -277,7 +282,10 @@ fn all_rows(state: State) -> AllRows {
     })
 }
 
-fn apply_entry(state: &mut State, entry: &Entry) -> io::Result<holdfast_machine::Applied> {
+pub(crate) fn apply_entry(
+    state: &mut State,
+    entry: &Entry,
+) -> io::Result<holdfast_machine::Applied> {
     let at = LogPosition { term: entry.log_id.leader_id.term, index: entry.log_id.index };
     let applied = match &entry.payload {
         EntryPayload::Blank => state.apply(at, Payload::Blank),

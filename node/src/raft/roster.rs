@@ -47,6 +47,8 @@ pub(crate) struct Roster {
     /// Whether all members read level 2, and who names no target is refused.
     is_strict: AtomicBool,
     trust: RwLock<Trust>,
+    /// The cluster that was recovered from this one, once it has answered at a member's address.
+    pub(crate) successor: OnceLock<String>,
     /// What was last logged of who answers in a member's place.
     told: Mutex<BTreeMap<u64, String>>,
     /// Rises with each new start of a member that was heard of.
@@ -160,6 +162,7 @@ impl Roster {
             began_at: OnceLock::new(),
             applied: OnceLock::new(),
             is_strict: AtomicBool::new(false),
+            successor: OnceLock::new(),
             trust: RwLock::new(Trust::Full),
             told: Mutex::default(),
             renewed: watch::channel(0).0,
@@ -415,6 +418,9 @@ impl Roster {
         if theirs.is_empty() {
             Stranger::Newcomer { endpoint }
         } else if theirs != self.own.cluster_id {
+            if holdfast_proto::succeeds(&theirs, &self.own.cluster_id) {
+                self.successor.get_or_init(|| theirs.clone());
+            }
             Stranger::OtherCluster { endpoint, theirs, ours: self.own.cluster_id.clone() }
         } else {
             Stranger::OtherNode { endpoint, found: answer.node_id, meant }

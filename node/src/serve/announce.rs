@@ -26,7 +26,7 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
         told.extend(news.others);
         // A node that leads takes its own word.
         told.push(endpoints.client.clone());
-        match ask(&told, &request).await {
+        match ask(Some(&identity.own.cluster_id), &told, &request).await {
             Ok(_) if !news.is_recorded => {
                 tracing::info!("the cluster has recorded the new address {}", endpoints.peer);
             }
@@ -38,6 +38,7 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
 
 fn refused(node: &Node, unfit: Unfit) -> ServeError {
     match unfit {
+        Unfit::Replaced(by) => ServeError::replaced(&by),
         Unfit::Removed => ServeError::removed(),
         Unfit::Forgot(lost) => {
             node.has_forgotten(lost.clone());

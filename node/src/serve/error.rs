@@ -9,6 +9,9 @@ use crate::node::Node;
 use crate::standing::Unfit;
 use crate::store::{DataDir, DirError, StoreError};
 
+/// How a directory notes, as its reason never to start again, the cluster that was recovered from it.
+pub(crate) const RECOVERED_AS: &str = "recovered as cluster ";
+
 /// An error in three parts, with a code that is a section of the runbook.
 #[derive(Debug)]
 pub struct ServeError {
@@ -83,6 +86,7 @@ impl ServeError {
         match unusable {
             Unusable::Store(error) => error.into(),
             Unusable::Damaged(cause) => ServeError::damaged(&cause),
+            Unusable::Unfit(Unfit::Replaced(by)) => ServeError::replaced(&by),
             Unusable::Unfit(Unfit::Removed) => ServeError::removed(),
             Unusable::Unfit(Unfit::Forgot(lost)) => {
                 if let Err(error) = dir.set_forgot(&lost) {
@@ -103,6 +107,9 @@ impl ServeError {
 
     /// The directory lacks what its node has promised to keep.
     pub(super) fn outdated(lost: &str) -> ServeError {
+        if let Some(by) = lost.strip_prefix(RECOVERED_AS) {
+            return ServeError::replaced(by);
+        }
         let what = "this data directory lacks data that its node has acknowledged";
         let help = "remove the node (holdfast members remove), then join a new one with an empty \
                     data directory; never start this directory again";
@@ -115,6 +122,13 @@ impl ServeError {
         let help =
             "to add the machine again, start the node with an empty data directory and --join";
         ServeError::new("removed", what, cause, help)
+    }
+
+    pub(super) fn replaced(by: &str) -> ServeError {
+        let what = "the cluster of this node has been replaced";
+        let cause = format!("cluster {by} was recovered from it");
+        let help = "move this data directory aside, and join the new cluster with an empty one";
+        ServeError::new("replaced", what, cause, help)
     }
 
     fn fault(text: &str) -> ServeError {

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use holdfast_proto::v1;
 use holdfast_proto::v1::cluster_client::ClusterClient;
+use holdfast_proto::{succeeds, v1};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 use tonic_types::StatusExt as _;
@@ -15,6 +15,7 @@ use tonic_types::StatusExt as _;
 use super::{Endpoints, ServeError, reach};
 use crate::config::{Config, Start};
 use crate::grpc::door::Door;
+use crate::grpc::own_cluster;
 use crate::raft::peer::Own;
 use crate::raft::types::Member;
 use crate::runtime;
@@ -201,14 +202,19 @@ async fn check_cluster(identity: &Identity, endpoints: &[String]) -> Result<(), 
         let answer = runtime::until(deadline, client.status(v1::StatusRequest {})).await;
         let Some(Ok(answer)) = answer else { continue };
         let other = answer.into_inner().header.unwrap_or_default().cluster_id;
-        if other != own {
+        if succeeds(&other, &own) {
+            return Err(ServeError::replaced(&other));
+        }
+        // A node of the replaced cluster stops when it meets this one.
+        if other != own && !succeeds(&own, &other) {
             return Err(ServeError::new(
                 "foreign-cluster",
                 format!(
                     "this directory belongs to cluster {own}, but {endpoint} belongs to {other}"
                 ),
                 "a node cannot move to another cluster",
-                "use the directory with its own cluster, or join with an empty --data-dir",
+                "stop that node if it is left from before a restore; else use the directory with its \
+                 own cluster, or join with an empty --data-dir",
             ));
         }
     }
@@ -231,7 +237,7 @@ async fn join_first(
     let mut told = String::new();
     let (mut say_again, mut silence) = (runtime::now(), SAY_AGAIN_FIRST);
     loop {
-        match ask(members, &request).await {
+        match ask(None, members, &request).await {
             Ok(joined) => {
                 let cluster_id = uuid::Uuid::parse_str(&joined.cluster_id).map_err(|error| {
                     let what = format!("the cluster sent an invalid id: {:?}", joined.cluster_id);
@@ -262,7 +268,9 @@ pub(super) enum Asked {
     NoAnswer(String),
 }
 
+/// Asks to join; a node that belongs to a `cluster` asks no other one.
 pub(super) async fn ask(
+    cluster: Option<&str>,
     endpoints: &[String],
     request: &v1::JoinRequest,
 ) -> Result<v1::JoinResponse, Asked> {
@@ -276,6 +284,10 @@ pub(super) async fn ask(
             }
         };
         let mut call = tonic::Request::new(request.clone());
+        // After a restore, old and new nodes have each other's addresses, and must not join each other.
+        if let Some(cluster) = cluster.and_then(|cluster| cluster.parse().ok()) {
+            call.metadata_mut().insert(own_cluster::CLUSTER, cluster);
+        }
         call.set_timeout(ANSWER_MAX);
         match client.join(call).await {
             Ok(response) => return Ok(response.into_inner()),

@@ -25,6 +25,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tonic::transport::Server;
 
+pub(crate) use error::RECOVERED_AS;
 pub use error::ServeError;
 pub use found::{Formed, form};
 
@@ -80,6 +81,10 @@ async fn run(config: Config, mut stop: Boxed<()>) -> Result<(), ServeError> {
     }
     let sockets = Sockets::bind(&config).await?;
     let endpoints = sockets.endpoints(&config)?;
+    // Not later: joining and electing wait for other machines, for longer than a start may take.
+    if let Err(error) = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]) {
+        tracing::warn!("cannot tell the service manager that the node listens: {error}");
+    }
     // From here on whoever calls learns who this is; what it asks for has to wait for the node.
     let door = Door::default();
     let mut servers = Servers::start(&door, sockets.peer);
@@ -114,7 +119,11 @@ async fn run(config: Config, mut stop: Boxed<()>) -> Result<(), ServeError> {
     let cause = tokio::select! {
         () = &mut stop => None,
         text = wait_for_cause(&mut stopped_for) => Some(ServeError::stopped(node, &text)),
-        error = announce::run(node, &identity, &endpoints) => Some(error),
+        error = announce::run(node, &identity, &endpoints) => {
+            // No leader will answer this node again, so the calls that it holds are not waited for.
+            servers.client.iter().for_each(runtime::JoinHandle::abort);
+            Some(error)
+        }
     };
     running.stop(servers).await;
     cause.map_or(Ok(()), Err)

@@ -27,7 +27,7 @@ pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
     loop {
         let news = match whereabouts::news(node, &client, &peer).await {
             Ok(news) => news,
-            Err(Unfit::Removed) => return Away::Removed,
+            Err(Unfit::Removed | Unfit::Replaced(_)) => return Away::Removed,
             Err(Unfit::Forgot(lost)) => {
                 node.has_forgotten(lost.clone());
                 return Away::Forgot(lost);

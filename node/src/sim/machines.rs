@@ -328,7 +328,9 @@ impl Life {
         let parts = Parts { config, dir: dir.clone(), peers, forms, is_moved, stop_reason };
         let node = match assemble(parts).await {
             Ok(node) => node,
-            Err(Unusable::Unfit(Unfit::Removed)) => return End::Away(Away::Removed),
+            Err(Unusable::Unfit(Unfit::Removed | Unfit::Replaced(_))) => {
+                return End::Away(Away::Removed);
+            }
             Err(Unusable::Unfit(Unfit::Forgot(lost))) => {
                 let Ok(()) = dir.set_forgot(&lost);
                 return End::Away(Away::Forgot(lost));

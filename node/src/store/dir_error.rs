@@ -143,8 +143,7 @@ impl DirError {
                  otherwise remove the node from the cluster, then use an empty --data-dir and --join"
             }
             Self::BadIdentity { .. } => {
-                "restore the file from a backup of this node, or remove the node from the cluster \
-                 and join a new one with an empty --data-dir"
+                "remove the node from the cluster, and join a new one with an empty --data-dir"
             }
             Self::NoIdentity { .. } => {
                 "restore IDENTITY from a backup of this directory, then start once with \

@@ -150,6 +150,26 @@ impl DataDir {
         self.write(identity, true)
     }
 
+    /// As [`DataDir::write_identity`], for a new directory whose stores the caller has just filled. No node
+    /// starts in it before.
+    ///
+    /// # Errors
+    /// If it cannot be written.
+    pub fn write_restored(&self, identity: Identity) -> Result<(), DirError> {
+        // The empty state that came first. Its store may be removing it, too; else the first start does.
+        let _ = remove_leftovers(&self.0.path, self.layout());
+        self.write_unchecked(identity, false)
+    }
+
+    /// Makes a directory new again whose stores never got an identity.
+    pub(crate) fn remove_stores(&self) -> io::Result<()> {
+        assert!(self.identity().is_none(), "the stores of a node are never removed");
+        for name in names(&self.0.path)?.into_iter().filter(|name| is_database(name)) {
+            fs::remove_dir_all(self.0.path.join(name))?;
+        }
+        fs::remove_file(self.0.path.join(CURRENT))
+    }
+
     /// Whether this node was made by [`DataDir::write_founder`] and has yet to begin its cluster.
     pub fn founds(&self) -> bool {
         locked(&self.0.written).is_some_and(|written| written.founds)
@@ -246,6 +266,10 @@ impl DataDir {
         if self.identity().is_none() {
             self.check_new()?;
         }
+        self.write_unchecked(identity, founds)
+    }
+
+    fn write_unchecked(&self, identity: Identity, founds: bool) -> Result<(), DirError> {
         let identity = Identity { format: identity::FORMAT, place: self.place()?, ..identity };
         let written = Written { identity, file: None, founds }.write(&self.0.path);
         let written = written.map_err(unwritable(&self.0.path, "write IDENTITY"))?;

@@ -160,7 +160,8 @@ impl StoreError {
                  cluster, then join a new one with an empty data directory"
             }
             Self::NewerFormat { .. } => {
-                "start the release that wrote this directory, or a newer one"
+                "start the release that wrote this directory. If no newer release has run here, the file \
+                 is damaged: remove the node from the cluster, then join a new one"
             }
             Self::SyncNotReal { .. } => {
                 "this binary is broken: its `sync_file_range` is not Holdfast's own; install a \

@@ -216,6 +216,10 @@ class Pool:
 
     def _is_replaced_by(self, cluster: str) -> bool:
         """Whether another cluster is where the client's was, and that one nowhere."""
+        family = cluster.split("-")[3:]
+        if family and family == self.cluster.split("-")[3:]:
+            # One was recovered from the other, and has the higher id.
+            return cluster > self.cluster and cluster not in self._left
         there = [endpoint for endpoint in self._endpoints if endpoint.cluster == cluster]
         configured = [endpoint for endpoint in self._endpoints if not endpoint.is_learned]
         return (

@@ -95,6 +95,8 @@ class Unity:
                 # Whichever answers next is the first again.
                 self._pool.leave_home()
                 raise _two_clusters(*found)
+            # So that a cluster that is restored there is recognised, even if the first stays dead.
+            other.home = cluster or other.home
         self.is_certain = True
 
 

@@ -2,6 +2,11 @@
 """The calls of the wire API."""
 from holdfast._call import Call, ExchangeCall, StreamCall
 
+from holdfast._wire import backups_pb2
+TAKE_BACKUP = StreamCall("Backups", "TakeBackup", backups_pb2.TakeBackupRequest, backups_pb2.TakeBackupResponse)
+NOTE_BACKUP = Call("Backups", "NoteBackup", backups_pb2.NoteBackupRequest, backups_pb2.NoteBackupResponse, by_itself=True)
+GET_LAST_BACKUP = Call("Backups", "GetLastBackup", backups_pb2.GetLastBackupRequest, backups_pb2.GetLastBackupResponse, by_itself=True)
+
 from holdfast._wire import changesources_pb2
 FIND_CHANGE_SOURCE_ID = Call("ChangeSources", "FindChangeSourceId", changesources_pb2.FindChangeSourceIdRequest, changesources_pb2.FindChangeSourceIdResponse)
 SET_CHANGE_SOURCE_MASTER = Call("ChangeSources", "SetChangeSourceMaster", changesources_pb2.SetChangeSourceMasterRequest, changesources_pb2.SetChangeSourceMasterResponse)

@@ -57,6 +57,16 @@ def test_client_changes_over_when_the_old_cluster_is_nowhere(pool):
     assert pool.in_order()[0].address == ADDRESSES[1]
 
 
+# N6
+def test_client_takes_a_recovered_cluster_at_once_and_never_an_older_one():
+    oldest, old, new = (f"0192f0c{nth}-2c5e-7000-8000-000000000001" for nth in range(3))
+    pool = Pool(loop.here(), ADDRESSES)
+    assert hear(pool, 0, old)
+    assert not any(hear(pool, nth, oldest) for nth in range(3))
+    assert hear(pool, 1, new)
+    assert not hear(pool, 0, old)
+
+
 def test_client_stays_while_the_old_cluster_may_be_out_of_reach(pool):
     # One of three: the others may be a quorum.
     pool.at(ADDRESSES[1]).mark_bad()

@@ -16,7 +16,7 @@
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use holdfast_client::BootTime;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
@@ -75,6 +75,8 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
     command.args(["__guarded", "--by", &std::process::id().to_string(), "--"]).args(&args.command);
     let command = Pid::from_child(&command.process_group(args.group).spawn()?);
     let (mut code, mut is_told) = (None, false);
+    // What an interrupted command leaves running is its unfinished work, and has until this time to end.
+    let (mut is_interrupted, mut orphans_until) = (false, None);
     loop {
         tokio::select! {
             Ok(Some(line)) = news.next_line() => match line.split_once(' ') {
@@ -82,6 +84,7 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
                 Some(("signal", number)) if code.is_none() => {
                     if let Some(signal) = number.parse().ok().and_then(Signal::from_named_raw) {
                         processes::send(command, signal);
+                        is_interrupted = true;
                     }
                 }
                 Some(_) | None => {}
@@ -105,9 +108,17 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
         }
         let has_children =
             processes::reap(|pid, ended| code = code.or((pid == command).then_some(ended)))?;
-        // The descendants of a command that was told to end have the same time as it had.
-        if let Some(code) = code.filter(|_| !(is_told && has_children)) {
+        let Some(code) = code else { continue };
+        if !has_children || !(is_told || is_interrupted || code > processes::code_of_signal(0)) {
             return Ok(if is_told { Exit::Refused } else { Exit::OfCommand(code) });
+        }
+        match orphans_until {
+            None if !is_told => {
+                processes::send_to_descendants(Signal::TERM)?;
+                orphans_until = Some(Instant::now() + notice);
+            }
+            Some(end) if Instant::now() >= end => processes::kill_descendants().await?,
+            Some(_) | None => {}
         }
     }
 }

@@ -4,23 +4,28 @@
 
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
+use std::pin::pin;
 use std::time::Duration;
 
 use holdfast_client::{HeldLock, LockOptions, Slots};
 use rustix::io::{FdFlags, fcntl_setfd};
-use rustix::process::{Signal, getpgrp};
-use tokio::time::{Instant, sleep, sleep_until};
+use rustix::process::{Pid, Signal, getpgrp};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::guard::{Phase, TICK};
 use super::processes::{self, Signals};
 use crate::args::LockArgs;
 use crate::codes::{Code, Exit};
 use crate::connect::Connection;
+use crate::endpoints;
 use crate::errors::{Failure, Outcome};
 use crate::output::Output;
 
 /// After this time in the queue, a note says that the lock is waited for.
 const QUIET_MAX: Duration = Duration::from_secs(2);
+/// How long an interrupted waiter tries to leave the queue.
+const LEAVE_MAX: Duration = Duration::from_secs(1);
 /// The command gets a SIGTERM this part of the ttl before it is killed.
 const NOTICE_PART: u32 = 5;
 
@@ -41,29 +46,40 @@ pub(super) async fn run(connection: &Connection, args: &LockArgs, output: Output
     };
     let options = LockOptions { slots, ttl: args.ttl };
     let mut signals = Signals::catch().map_err(processes::failure)?;
-    let (until, mut signal) = (args.wait.and_then(|wait| Instant::now().checked_add(wait)), None);
-    let give_up = async { signal = wait(name, until, &mut signals, output).await };
-    let held = connection.client.locks().hold_unless(name, &options, give_up).await;
-    let Some(held) = connection.ok(held).await? else {
-        let Some(signal) = signal else { return Err(taken(name)) };
-        return Ok(Exit::OfCommand(processes::code_of_signal(signal.as_raw())));
+    let (locks, interrupted) = (connection.client.locks(), Notify::new());
+    let until = args.wait.and_then(|wait| Instant::now().checked_add(wait));
+    let mut holding =
+        pin!(locks.hold_unless(name, &options, wait(name, until, &interrupted, output)));
+    let held = tokio::select! {
+        biased;
+        signal = signals.next() => {
+            interrupted.notify_one();
+            let leaving = async { holding.await.ok()??.release().await.ok() };
+            // Otherwise the place in the queue goes when its ttl has passed.
+            let _ = timeout(LEAVE_MAX, leaving).await;
+            return Ok(Exit::OfCommand(processes::code_of_signal(signal.as_raw())));
+        }
+        held = &mut holding => connection.ok(held).await?.ok_or_else(|| taken(name))?,
     };
-    let ended = run_command(&held, args, &mut signals).await;
+    let endpoints = endpoints::resolve(&args.call.cluster)?.join(",");
+    let mut ended = run_command(&held, args, &endpoints, &mut signals).await;
     if matches!(ended, Ok(Ended::GuardKilled) | Err(_)) {
         processes::kill_descendants().await.map_err(processes::failure)?;
     }
     if held.is_live()
         && let Err(error) = held.release().await
     {
-        output.note(&format!("lock {name} stays taken until its ttl has passed: {error}"));
+        match error.reason() {
+            // Taken away since the last renewal.
+            Some("LEASE_LOST") => ended = ended.and(Ok(Ended::Lost)),
+            _ => output.note(&format!("lock {name} stays taken until its ttl has passed: {error}")),
+        }
     }
     match ended.map_err(processes::failure)? {
         Ended::With(code) => Ok(Exit::OfCommand(code)),
         Ended::Lost => Err(Failure::new(Code::LeaseLost, format!("lock {name} was lost"))
             .cause("it was taken away, or its lease could not be renewed in time")
-            .help(
-                "the command was ended; check the cluster with holdfast status, and run it again",
-            )),
+            .help("the command may be incomplete; check its work and holdfast status")),
         Ended::GuardKilled => {
             Err(Failure::new(Code::CommandFailed, "the guard of the command was killed")
                 .help("the command was killed, too; run it again"))
@@ -71,18 +87,13 @@ pub(super) async fn run(connection: &Connection, args: &LockArgs, output: Output
     }
 }
 
-/// Waits until that time, if there is one, or for a signal.
-async fn wait(
-    name: &str,
-    until: Option<Instant>,
-    signals: &mut Signals,
-    output: Output,
-) -> Option<Signal> {
+/// Waits until that time, if there is one, or until it is interrupted.
+async fn wait(name: &str, until: Option<Instant>, interrupted: &Notify, output: Output) {
     let mut is_noted = false;
     loop {
         tokio::select! {
-            signal = signals.next() => return Some(signal),
-            () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => return None,
+            () = interrupted.notified() => return,
+            () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => return,
             () = sleep(QUIET_MAX), if !is_noted => output.note(&format!("waiting for lock {name}")),
         }
         is_noted = true;
@@ -95,7 +106,12 @@ fn taken(name: &str) -> Failure {
 }
 
 /// Runs the command under its guard, and keeps the guard informed until it has ended.
-async fn run_command(held: &HeldLock, args: &LockArgs, signals: &mut Signals) -> io::Result<Ended> {
+async fn run_command(
+    held: &HeldLock,
+    args: &LockArgs,
+    endpoints: &str,
+    signals: &mut Signals,
+) -> io::Result<Ended> {
     let notice = args.ttl / NOTICE_PART;
     // After an outage the grant can arrive before the renewal that is overdue.
     while Phase::now(held.lease().lost_at().since_boot(), notice * 2) != Phase::Run {
@@ -117,6 +133,9 @@ async fn run_command(held: &HeldLock, args: &LockArgs, signals: &mut Signals) ->
         .args(["--group", &getpgrp().as_raw_nonzero().to_string()])
         .args(["--news", &news.as_raw_fd().to_string(), "--"])
         .args(&args.command)
+        // The fence is valid in this namespace of this cluster only.
+        .env("HOLDFAST_ENDPOINTS", endpoints)
+        .env("HOLDFAST_NAMESPACE", &args.call.namespace)
         .env("HOLDFAST_LOCK", held.name())
         .env("HOLDFAST_FENCE", grant.token.to_string())
         .env("HOLDFAST_SLOT", slot.unwrap_or_else(|| grant.slot.to_string()))
@@ -146,6 +165,11 @@ async fn run_command(held: &HeldLock, args: &LockArgs, signals: &mut Signals) ->
                 Some(_) if is_ending || !held.is_live() => Ended::Lost,
                 Some(code) => Ended::With(code),
             });
+        }
+        if is_ending && let Some(pid) = guard.id().and_then(|pid| Pid::from_raw(pid.cast_signed()))
+        {
+            // It may have been stopped.
+            processes::send(pid, Signal::CONT);
         }
         // For a lost lock, the time of the loss. A late renewal does not save a command that is ending.
         let newest = held.lease().lost_at().since_boot();

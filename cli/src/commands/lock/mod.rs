@@ -16,6 +16,10 @@ use crate::units::{human, millis};
 
 /// Carries out `holdfast lock …`.
 pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
+    if args.name.is_some() && args.verb.is_some() {
+        return Err(Failure::new(Code::Usage, "the command of a lock must stand behind --")
+            .help("holdfast lock NAME -- COMMAND"));
+    }
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {
         None => holder::run(&connection, args, output).await,

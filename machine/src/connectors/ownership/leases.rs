@@ -177,12 +177,12 @@ pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault
     Ok(first.map(|(key, ())| key))
 }
 
-/// How many leases live, in all namespaces.
+/// How many leases of masters live, in all namespaces.
 pub(crate) fn live_count(view: View<'_>) -> Result<u64, Fault> {
     let mut live = 0;
-    for row in DEADLINES.scan_all(view) {
-        let ((deadline_ms, _), ()) = row?;
-        live += u64::from(deadline_ms > view.clock_ms);
+    for row in LEASES.scan_all(view) {
+        let (_, lease) = row?;
+        live += u64::from(lease.master != NO_MASTER && lease.deadline_ms > view.clock_ms);
     }
     Ok(live)
 }

@@ -507,7 +507,7 @@ pub fn list(state: &State, namespace: &str) -> Result<Vec<Master>, Fault> {
     Ok(masters)
 }
 
-/// How many leases live, in all namespaces.
+/// How many masters have a live lease, in all namespaces.
 pub fn alive_count(state: &State) -> Result<u64, Fault> {
     leases::live_count(state.view())
 }

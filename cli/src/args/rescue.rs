@@ -1,0 +1,55 @@
+//! `holdfast backup`, `restore` and `recover`.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::CallArgs;
+
+/// `holdfast backup`.
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// Which cluster, and how long. A backup has all namespaces.
+    #[command(flatten)]
+    pub(crate) call: CallArgs,
+    /// The file to write, or a directory in which the file is named by its time
+    #[arg(value_name = "FILE|DIR")]
+    pub(crate) to: PathBuf,
+    /// Delete older backups of this cluster in DIR, so that N remain [default: delete none]
+    #[arg(long, value_name = "N", conflicts_with_all = ["local", "data_dir"])]
+    pub(crate) keep: Option<NonZeroUsize>,
+    /// Also restore the backup into a scratch directory beside it, and compare the digest
+    #[arg(long)]
+    pub(crate) verify: bool,
+    /// Read from one node, which works without a quorum but may be out of date
+    #[arg(long, conflicts_with = "data_dir")]
+    pub(crate) local: bool,
+    /// Read the directory of a stopped node
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+}
+
+/// `holdfast restore`.
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// The backup
+    pub(crate) file: PathBuf,
+    /// An empty directory for the first node of the new cluster
+    #[arg(long, value_name = "DIR", required_unless_present = "verify")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Without --data-dir: only test the backup, in a scratch directory. Every restore compares the digest
+    #[arg(long)]
+    pub(crate) verify: bool,
+}
+
+/// `holdfast recover`.
+#[derive(Debug, Args)]
+pub(crate) struct RecoverArgs {
+    /// The data directories that have survived; their nodes must be stopped
+    #[arg(required = true, value_name = "DIR")]
+    pub(crate) survivors: Vec<PathBuf>,
+    /// An empty directory for the first node of the new cluster [default: only show the plan]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) into: Option<PathBuf>,
+}

@@ -1,0 +1,55 @@
+//! The memory that a container or a systemd unit may use, and the quota that fits into it.
+
+use std::fs;
+use std::path::Path;
+
+/// What a node needs beside its state, in bytes: code, buffers, and writes that wait for the disk.
+const BESIDE_BYTES: u64 = 128 << 20;
+/// The smallest rows take seven times their size in memory.
+const BYTES_PER_STATE_BYTE: u64 = 8;
+/// Enough for the state of a Buildbot site, in bytes.
+const QUOTA_BYTES_MIN: u64 = 4 << 20;
+
+/// The largest quota that fits the memory limit of this process; `None` if it has no limit.
+pub(crate) fn quota_bytes() -> Option<u64> {
+    let own = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let limit = limit(Path::new("/sys/fs/cgroup"), &own)?;
+    Some((limit.saturating_sub(BESIDE_BYTES) / BYTES_PER_STATE_BYTE).max(QUOTA_BYTES_MIN))
+}
+
+/// The lowest limit of a process's groups and their ancestors, in either version of cgroups(7). A container
+/// sees its own group at the root.
+fn limit(root: &Path, own: &str) -> Option<u64> {
+    let of_line = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let file = match controllers {
+            "" => "memory.max",
+            "memory" => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let read = |group| fs::read_to_string(root.join(controllers).join(group).join(file)).ok();
+        let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        groups.filter_map(|group| read(group)?.trim().parse::<u64>().ok()).min()
+    };
+    own.lines().filter_map(of_line).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_above_the_process_counts() -> std::io::Result<()> {
+        let root = tempfile::tempdir()?;
+        let root = root.path();
+        fs::create_dir_all(root.join("slice/unit"))?;
+        fs::write(root.join("slice/unit/memory.max"), "max\n")?;
+        assert_eq!(limit(root, "0::/slice/unit\n"), None);
+        fs::write(root.join("slice/memory.max"), "700\n")?;
+        assert_eq!(limit(root, "0::/slice/unit\n"), Some(700));
+        fs::create_dir(root.join("memory"))?;
+        fs::write(root.join("memory/memory.limit_in_bytes"), "500\n")?;
+        assert_eq!(limit(root, "5:cpu:/\n4:memory:/docker/1f\n0::/\n"), Some(500));
+        Ok(())
+    }
+}

@@ -1,0 +1,197 @@
+//! `holdfast backup`.
+//!
+//! Invariant: a backup gets its name only when it is on the disk and has been read back. Only then are older
+//! ones deleted, and only those that this command has named for the same cluster.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use holdfast_node::backup::{Head, MAGIC};
+use holdfast_node::rescue::{self, Survivor};
+use jiff::Timestamp;
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::restore::{self, blocking};
+use crate::args::BackupArgs;
+use crate::codes::{Code, Exit};
+use crate::connect::Connection;
+use crate::errors::{Failure, Outcome};
+use crate::output::Output;
+use crate::progress::Progress;
+use crate::scratch::Scratch;
+use crate::units::human;
+
+/// The time in the name of a backup: in UTC, so that names sort by age.
+const STAMP: &str = "%Y%m%dT%H%M%S%.3fZ";
+/// How much is written between two syncs, in bytes. One large sync would stall a node on the same disk.
+const SYNC_EVERY_BYTES: usize = 8 << 20;
+
+pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
+    let began = Instant::now();
+    let (dir, named) = destination(args)?;
+    let scratch = Scratch::in_dir(dir)?;
+    let unnamed = scratch.path().join("backup");
+    let connection = write(args, &unnamed, output).await?;
+    let head = if args.verify {
+        restore::verify(&unnamed, &scratch, output).await?
+    } else {
+        let file = unnamed.clone();
+        blocking(output, "reading the backup back", move || rescue::check(&file)).await?
+    };
+    let path = named.map_or_else(|| dir.join(name(&head)), Path::to_owned);
+    let stored = fs::rename(&unnamed, &path).and_then(|()| File::open(dir)?.sync_all());
+    let bytes = stored
+        .and_then(|()| fs::metadata(&path))
+        .map_err(|error| Failure::file("write", &path, &error))?
+        .len();
+    if let Some(connection) = connection.filter(|_| !args.local)
+        && let Err(error) = connection.client.backups().note().await
+    {
+        output.note(&format!("the backup is complete, but status will not show it: {error}"));
+    }
+    let deleted = args.keep.map_or(Ok(Vec::new()), |keep| prune(dir, &head, &path, keep));
+    let deleted = deleted.map_err(|error| Failure::file("delete old backups in", dir, &error))?;
+    let mut text = format!(
+        "Backed up revision {} to {} ({}{}) in {}.",
+        head.revision,
+        path.display(),
+        indicatif::BinaryBytes(bytes),
+        if args.verify { ", verified" } else { "" },
+        human(began.elapsed())
+    );
+    text.extend(deleted.iter().map(|old| format!("\ndeleted {}", old.display())));
+    output.answer(&text, || {
+        let mut json = restore::head_json("holdfast.backup/v1", &head);
+        json["file"] = json!(path.to_string_lossy());
+        json["bytes"] = json!(bytes.to_string());
+        json["verified"] = json!(args.verify);
+        json["deleted"] = deleted.iter().map(|old| old.to_string_lossy()).collect();
+        json
+    });
+    Ok(Exit::Done)
+}
+
+/// The directory to write in, and the file if the user has named it.
+fn destination(args: &BackupArgs) -> Outcome<(&Path, Option<&Path>)> {
+    let to = args.to.as_path();
+    if to.is_dir() {
+        return Ok((to, None));
+    }
+    // It is not created: its disk may only be unmounted.
+    if args.keep.is_some() || to.to_string_lossy().ends_with('/') {
+        return Err(Failure::new(Code::Usage, format!("{} is not a directory", to.display()))
+            .help("create the directory, or name a file and leave out --keep"));
+    }
+    let is_backup = || {
+        let mut start = Vec::new();
+        let read =
+            File::open(to).and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut start));
+        read.is_ok() && MAGIC.starts_with(&start)
+    };
+    if to.symlink_metadata().is_ok_and(|found| !(found.is_file() && is_backup())) {
+        return Err(Failure::new(
+            Code::LocalFiles,
+            format!("{} exists, and is not a backup file", to.display()),
+        )
+        .help("name another file; only an older backup is overwritten"));
+    }
+    let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty());
+    Ok((dir.unwrap_or(Path::new(".")), Some(to)))
+}
+
+/// Writes and syncs the file. Returns the connection, if the backup is of a running cluster.
+async fn write(args: &BackupArgs, path: &Path, output: Output) -> Outcome<Option<Connection>> {
+    let failed = |error: io::Error| Failure::file("write", &args.to, &error);
+    let (done, how_far) = watch::channel((0, 0));
+    let mut sink = Sink::create(path, done).map_err(failed)?;
+    let progress = || Progress::bytes(output, "backing up", move || *how_far.borrow());
+    if let Some(data_dir) = &args.data_dir {
+        let data_dir = crate::home::data_dir(data_dir)?;
+        let survivor =
+            blocking(output, "reading the directory", move || Survivor::open(&data_dir)).await?;
+        let _progress = progress();
+        let writing = tokio::task::spawn_blocking(move || {
+            survivor.backup(|data, done, total| sink.append(data, done, total))?;
+            sink.file.sync_all()
+        });
+        return match writing.await.map_err(|error| Failure::bug(error.to_string()))? {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(Failure::new(Code::StoreDamaged, "a stored object is damaged")
+                    .cause(error.to_string())
+                    .help("take the backup from another node"))
+            }
+            written => written.map(|()| None).map_err(failed),
+        };
+    }
+    let connection = Connection::open(&args.call, output).await?.reading(args.local);
+    let _progress = progress();
+    let mut backup = connection.ok(connection.client.backups().take().await).await?;
+    while let Some(part) = connection.ok(backup.next().await).await? {
+        // On another thread: this one has to answer the node's pings while a slow disk syncs.
+        let appending = tokio::task::spawn_blocking(move || {
+            sink.append(&part.data, part.done_bytes, part.total_bytes).map(|()| sink)
+        });
+        sink = appending.await.map_err(|error| Failure::bug(error.to_string()))?.map_err(failed)?;
+    }
+    sink.file.sync_all().map_err(failed)?;
+    Ok(Some(connection))
+}
+
+/// The file that is being written.
+struct Sink {
+    file: File,
+    unsynced: usize,
+    progress: watch::Sender<(u64, u64)>,
+}
+
+impl Sink {
+    fn create(path: &Path, progress: watch::Sender<(u64, u64)>) -> io::Result<Sink> {
+        use std::os::unix::fs::OpenOptionsExt as _;
+        // It holds every secret that the cluster holds.
+        let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        Ok(Sink { file, unsynced: 0, progress })
+    }
+
+    fn append(&mut self, data: &[u8], done_bytes: u64, total_bytes: u64) -> io::Result<()> {
+        self.file.write_all(data)?;
+        self.unsynced += data.len();
+        if self.unsynced >= SYNC_EVERY_BYTES {
+            self.file.sync_data()?;
+            self.unsynced = 0;
+        }
+        self.progress.send_replace((done_bytes, total_bytes));
+        Ok(())
+    }
+}
+
+/// By the time of its data, which is long ago for a node that has been down.
+fn name(head: &Head) -> String {
+    let time = Timestamp::from_millisecond(head.unix_ms.cast_signed()).unwrap_or_default();
+    format!("holdfast-{}{}", time.strftime(STAMP), ending(head))
+}
+
+/// A mark of the cluster, so that the backups of a new one displace no others.
+fn ending(head: &Head) -> String {
+    format!("-{:08x}.backup", crc32fast::hash(head.cluster_id.as_bytes()))
+}
+
+/// Deletes the oldest backups, but never the new one, whatever the clock has done.
+fn prune(dir: &Path, head: &Head, new: &Path, keep: NonZeroUsize) -> io::Result<Vec<PathBuf>> {
+    let (mut older, ending) = (Vec::new(), ending(head));
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let stamp = name.strip_prefix("holdfast-").and_then(|rest| rest.strip_suffix(&ending));
+        if stamp.is_some_and(|stamp| stamp.parse::<Timestamp>().is_ok()) && path != new {
+            older.push(path);
+        }
+    }
+    older.sort();
+    older.truncate(older.len().saturating_sub(keep.get() - 1));
+    older.iter().try_for_each(fs::remove_file)?;
+    Ok(older)
+}

@@ -1,0 +1,92 @@
+//! `holdfast restore`.
+
+use std::path::Path;
+use std::time::Instant;
+
+use holdfast_node::ServeError;
+use holdfast_node::backup::Head;
+use holdfast_node::rescue::{self, Founded};
+use serde_json::{Value, json};
+
+use super::form::quoted;
+use crate::args::RestoreArgs;
+use crate::codes::Exit;
+use crate::errors::{Failure, Outcome};
+use crate::output::Output;
+use crate::progress::Progress;
+use crate::scratch::Scratch;
+use crate::serve::failure;
+use crate::units::{clock_time, human};
+
+pub(crate) async fn run(args: &RestoreArgs, output: Output) -> Outcome<Exit> {
+    let began = Instant::now();
+    let what = |head: &Head| {
+        let (taken, took) = (clock_time(head.unix_ms), human(began.elapsed()));
+        format!(
+            "revision {} of cluster {} (as of {taken}) in {took}",
+            head.revision, head.cluster_id
+        )
+    };
+    let Some(data_dir) = &args.data_dir else {
+        let head = verify(&args.file, &Scratch::in_dir(&std::env::temp_dir())?, output).await?;
+        output.answer(&format!("Verified {}.", what(&head)), || {
+            head_json("holdfast.restore/v1", &head)
+        });
+        return Ok(Exit::Done);
+    };
+    let (file, data_dir) = (args.file.clone(), crate::home::data_dir(data_dir)?);
+    let (head, founded) =
+        blocking(output, "restoring", move || rescue::restore(&file, &data_dir)).await?;
+    output.answer(&format!("Restored {}.\n{}", what(&head), next_steps(&founded)), || {
+        let mut json = head_json("holdfast.restore/v1", &head);
+        json["new_cluster"] = founded_json(&founded);
+        json
+    });
+    Ok(Exit::Done)
+}
+
+/// Restores a backup into a scratch directory.
+pub(super) async fn verify(file: &Path, scratch: &Scratch, output: Output) -> Outcome<Head> {
+    let (file, data_dir) = (file.to_owned(), scratch.path().join("restored"));
+    Ok(blocking(output, "verifying", move || rescue::restore(&file, &data_dir)).await?.0)
+}
+
+/// Does work that blocks, with a sign of life meanwhile.
+pub(super) async fn blocking<T: Send + 'static>(
+    output: Output,
+    doing: &str,
+    work: impl FnOnce() -> Result<T, ServeError> + Send + 'static,
+) -> Outcome<T> {
+    let _progress = Progress::start(output, doing);
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Failure::bug(error.to_string()))?.map_err(|error| failure(&error))
+}
+
+pub(super) fn next_steps(founded: &Founded) -> String {
+    format!(
+        "The new cluster is {}, with n1 as its only node. All sessions, leases and locks have ended.\n\n  \
+         Start   holdfast serve --data-dir {} --client-addr IP:7480\n  \
+         Others  holdfast serve --join IP:7480 --client-addr THEIR-IP:7480    (with empty directories)",
+        founded.cluster_id,
+        quoted(&founded.data_dir)
+    )
+}
+
+pub(super) fn founded_json(founded: &Founded) -> Value {
+    json!({
+        "cluster_id": founded.cluster_id,
+        "revision": founded.revision.to_string(),
+        "data_dir": founded.data_dir.to_string_lossy(),
+    })
+}
+
+pub(super) fn head_json(schema: &str, head: &Head) -> Value {
+    json!({
+        "schema": schema,
+        "cluster_id": head.cluster_id,
+        "revision": head.revision.to_string(),
+        "unix_ms": head.unix_ms.to_string(),
+        "state_bytes": head.state_bytes.to_string(),
+        "digest": head.digest.map(|byte| format!("{byte:02x}")).concat(),
+    })
+}

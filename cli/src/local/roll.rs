@@ -1,0 +1,63 @@
+//! `holdfast local roll`: a rolling restart.
+//!
+//! Invariant: a node is stopped only while the cluster is healthy.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::places::Places;
+use super::signals::{start_one, stop_one};
+use super::state_file::LocalCluster;
+use crate::codes::Code;
+use crate::errors::{Failure, Outcome};
+use crate::output::Output;
+use crate::probe::Probe;
+use crate::progress::Progress;
+use crate::status::{Assessment, Verdict, look};
+use crate::units::{human, millis};
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+pub(super) async fn run(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
+    let (began, cluster) = (Instant::now(), LocalCluster::require(places)?);
+    let probe = Probe::new(&cluster.endpoints());
+    let leader = healthy(&probe, timeout, output).await?.leader;
+    let mut nodes = cluster.nodes;
+    // The leader last, so that the lead moves once.
+    nodes.sort_by_key(|node| Some(node.id) == leader);
+    for node in &nodes {
+        stop_one(node, output).await?;
+        start_one(places, node.id, output).await?;
+        healthy(&probe, timeout, output).await?;
+    }
+    let (names, took): (Vec<String>, _) =
+        (nodes.iter().map(|node| node.name()).collect(), began.elapsed());
+    output.answer(
+        &format!("Restarted {} in {}. Healthy.", names.join(", "), human(took)),
+        || json!({ "schema": "holdfast.local.roll/v1", "nodes": names, "took_ms": millis(took) }),
+    );
+    Ok(())
+}
+
+async fn healthy(probe: &Probe, timeout: Duration, output: Output) -> Outcome<Assessment> {
+    let (began, _waiting) =
+        (Instant::now(), Progress::start(output, "waiting until the cluster is healthy"));
+    loop {
+        let assessment = look(probe).await;
+        if assessment.verdict == Verdict::Healthy {
+            return Ok(assessment);
+        }
+        if began.elapsed() >= timeout {
+            return Err(assessment.failure().unwrap_or_else(|| {
+                Failure::new(
+                    Code::Degraded,
+                    "the cluster is not healthy, so no further node was stopped",
+                )
+                .cause(assessment.troubles())
+                .help("mend that, and run the command again")
+            }));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,236 @@
+//! A backup has everything, a restore continues it under new numbers, and damage is found. // N6
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
+use holdfast_client::{Client, ClientConfig, LockOptions};
+use holdfast_cluster_tests::{
+    Cluster, Ended, Options, holdfast, millis, report, scale, serve_until_end,
+};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::Value;
+
+use crate::million::{Memory, load};
+
+/// Ends a test that hangs.
+const LONG: Duration = Duration::from_secs(240);
+
+/// Runs a command line; `@` is the directory of the cluster.
+fn run(cluster: &Cluster, line: &str) -> anyhow::Result<Ended> {
+    let line = line.replace('@', &cluster.dir().to_string_lossy());
+    let words: Vec<&str> = line.split(' ').collect();
+    serve_until_end(&words, &[("HOLDFAST_ENDPOINTS", &cluster.endpoints().join(","))], LONG)
+}
+
+fn json(cluster: &Cluster, line: &str) -> anyhow::Result<Value> {
+    let ended = run(cluster, &format!("{line} -o json"))?;
+    ensure!(ended.code == Some(0), "{line}: {ended:?}");
+    Ok(serde_json::from_str(&ended.stdout)?)
+}
+
+fn refused(cluster: &Cluster, line: &str, code: &str) -> anyhow::Result<()> {
+    let ended = run(cluster, line)?;
+    ensure!(ended.stderr.contains(&format!("error[{code}]")), "{line}: {ended:?}");
+    Ok(())
+}
+
+fn store(client: &Client) -> ClusterStore {
+    ClusterStore::new(ClientConfig::new(client.endpoints()))
+}
+
+/// Bytes that do not compress.
+fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut noise);
+    noise
+}
+
+fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
+    let names =
+        std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect()
+}
+
+/// Destroys all disks, and restores `@/file` at the same addresses.
+async fn restore(cluster: &Cluster) -> anyhow::Result<Value> {
+    cluster.kill_all();
+    (0..cluster.size()).try_for_each(|index| std::fs::remove_dir_all(cluster.data_dir(index)))?;
+    let restored = json(cluster, "restore @/file --data-dir @/n1")?;
+    (0..cluster.size()).try_for_each(|index| cluster.start_node(index))?;
+    cluster.settled().await?;
+    Ok(restored)
+}
+
+/// A new number of each kind.
+async fn numbers(client: &Client) -> anyhow::Result<([u64; 4], Id)> {
+    let ids = [
+        client.state().get_object_id("late", "Test").await?,
+        client.masters().find_id("late").await?,
+        client.change_sources().find_id("late").await?,
+    ];
+    let [object, master, source] = ids.map(i64::unsigned_abs);
+    let fence = client.locks().hold("late", &LockOptions::default()).await?.grant().token;
+    Ok(([object, master, source, fence], store(client).save(&Object::new("Late", "x")).await?))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    let client = cluster.client();
+    json(&cluster, "state set poller last 17 --namespace other")?;
+    json(&cluster, "stm put alice 100")?;
+    let body = noise(0, 3 << 20);
+    let id = store(&client).save(&Object::new("Job", body.clone())).await?;
+    let held = client.locks().hold("nightly", &LockOptions::default()).await?;
+    ensure!(json(&cluster, "status")?["last_backup_unix_ms"].is_null());
+    let taken = json(&cluster, "backup @/file --verify")?;
+    ensure!(cluster.dir().join("file").metadata()?.permissions().mode() & 0o777 == 0o600);
+    let is_shown =
+        async || run(&cluster, "status").ok()?.stdout.contains("last backup").then_some(());
+    cluster.wait("status shows the backup", is_shown).await?;
+
+    let (mut before, mut clusters) = (numbers(&client).await?, vec![taken["cluster_id"].clone()]);
+    for _ in 0..2 {
+        let restored = restore(&cluster).await?;
+        let new = &restored["new_cluster"]["cluster_id"];
+        ensure!(restored["digest"] == taken["digest"] && !clusters.contains(new), "{restored}");
+        clusters.push(new.clone());
+        cluster.same_state().await?;
+        // The nodes that have joined have everything, too.
+        cluster.kill(0);
+        ensure!(run(&cluster, "state get poller last --namespace other")?.stdout == "17\n");
+        ensure!(json(&cluster, "stm get alice")?["value"] == "100");
+        ensure!(store(&client).load(id).await?.root().body == body);
+        // The client of the first cluster goes on by itself.
+        ensure!(client.locks().list().await?.is_empty());
+        let now = numbers(&client).await?;
+        let have_risen = now.0.iter().zip(before.0).all(|(now, before)| *now > before);
+        ensure!(have_risen && now.1 > before.1, "{now:?} after {before:?}");
+        before = now;
+    }
+    tokio::time::timeout(LONG, held.lost()).await?;
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    let body = noise(0, 1 << 20);
+    let id = store(&cluster.client()).save(&Object::new("Job", body.clone())).await?;
+    cluster.written_everywhere().await?;
+    cluster.kill(2);
+    cluster.leader().await?;
+    refused(&cluster, "recover @/n3 --into @/new", "cluster-exists")?;
+    json(&cluster, "state set poller last 17")?;
+    cluster.written_everywhere().await?;
+    cluster.kill(0);
+    refused(&cluster, "backup @/file --timeout 1s", "no-quorum")?;
+    refused(&cluster, "backup @/file --data-dir @/n2", "data-dir-in-use")?;
+    json(&cluster, "backup @/file --local --verify")?;
+    cluster.kill(1);
+    for dirs in ["@/n2 @/n3", "@/n3 @/n2"] {
+        ensure!(json(&cluster, &format!("recover {dirs}"))?["best"]["node"] == "n2");
+    }
+    // What a killed node has acknowledged is mostly in its log.
+    json(&cluster, "backup @/file --data-dir @/n2")?;
+    restore(&cluster).await?;
+    ensure!(run(&cluster, "state get poller last")?.stdout == "17\n");
+    ensure!(store(&cluster.client()).load(id).await?.root().body == body);
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_deleted_but_old_backups_of_the_same_cluster() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    refused(&cluster, "backup @/kept --keep 2", "usage")?;
+    let dir = cluster.dir().join("kept");
+    std::fs::create_dir(&dir)?;
+    let others = ["notes", "holdfast-20200101T000000.000Z-000000000001.backup"];
+    others.iter().try_for_each(|name| std::fs::write(dir.join(name), "mine"))?;
+    let first = json(&cluster, "backup @/kept --keep 2")?;
+    json(&cluster, "backup @/kept --keep 2")?;
+    refused(&cluster, "backup @/kept --keep 1 --local", "usage")?;
+    let third = json(&cluster, "backup @/kept --keep 2")?;
+    ensure!(third["deleted"] == serde_json::json!([first["file"]]), "{third}");
+    refused(&cluster, "backup @/kept/notes", "local-files")?;
+    refused(&cluster, "restore @/kept/notes --verify", "bad-backup")?;
+    refused(&cluster, "recover @/kept", "no-cluster-here")?;
+    let file = third["file"].as_str().context("a path")?;
+    for used in ["kept", "n1"] {
+        refused(&cluster, &format!("restore {file} --data-dir @/{used}"), "not-empty")?;
+    }
+    ensure!(names(&dir)?.len() == others.len() + 2, "{:?}", names(&dir));
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flipped_bit_is_found_and_leaves_no_cluster() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    load(&cluster, 10_000, 0).await?;
+    store(&cluster.client()).save(&Object::new("Job", noise(0, 200 << 10))).await?;
+    json(&cluster, "backup @/file")?;
+    let (whole, mut random) =
+        (std::fs::read(cluster.dir().join("file"))?, StdRng::seed_from_u64(0));
+    let flips = scale(200, 20);
+    for _ in 0..flips {
+        let mut flipped = whole.clone();
+        flipped[random.random_range(0..whole.len())] ^= 1 << random.random_range(0..8);
+        std::fs::write(cluster.dir().join("flipped"), flipped)?;
+        let ended = run(&cluster, "restore @/flipped --data-dir @/new")?;
+        ensure!(ended.code == Some(8) && ended.stderr.contains("flipped"), "{ended:?}");
+    }
+    // All those attempts have left the directory usable.
+    json(&cluster, "restore @/file --data-dir @/new")?;
+    report("backup with one bit flipped", format!("{flips} of {flips} refused"));
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
+    const MEMORY_KIB_MAX: u64 = 48 << 10;
+    let (keys, bodies_mib) = (scale(1_000_000, 20_000), scale(1024, 96));
+    let cluster = Cluster::start(1, Options::default()).await?;
+    load(&cluster, keys, 0).await?;
+    let store = store(&cluster.client());
+    for seed in 0..bodies_mib / 8 {
+        store.save(&Object::new("Job", noise(seed, 8 << 20))).await?;
+    }
+    // Settles the last upload.
+    cluster.written_everywhere().await?;
+    let (node, file) = (cluster.pid(0).context("it runs")?, cluster.dir().join("file"));
+    let digest = cluster.status(0).await?.state_digest;
+    let (before, began) = (Memory::of(node)?.now_kib, Instant::now());
+    let mut command = Command::new(holdfast()?);
+    command.args(["backup", "--endpoints", &cluster.endpoint(0)]).arg(&file);
+    let mut command = command.stdout(Stdio::null()).spawn()?;
+    let (mut own, mut grown) = (0, 0);
+    while command.try_wait()?.is_none() {
+        own = Memory::of(command.id()).map_or(own, |memory| memory.most_kib);
+        grown = grown.max(Memory::of(node)?.now_kib.saturating_sub(before));
+        tokio::time::sleep(millis(5)).await;
+    }
+    let took = began.elapsed();
+    ensure!(command.wait()?.success());
+    ensure!(own.max(grown) < MEMORY_KIB_MAX, "the command took {own} KiB, the node {grown} more");
+    let began = Instant::now();
+    let restored = restore(&cluster).await?;
+    report(
+        &format!("backup of {keys} keys and {bodies_mib} MiB of random bodies"),
+        format!(
+            "{took:.1?}, {} MiB; the command took {} MiB of memory, the node {} MiB more; restored with \
+             equal digest and serving after {:.1?}",
+            file.metadata()?.len() >> 20,
+            own >> 10,
+            grown >> 10,
+            began.elapsed()
+        ),
+    );
+    let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    ensure!(restored["digest"] == digest, "{restored}, not {digest}");
+    cluster.finish().await
+}

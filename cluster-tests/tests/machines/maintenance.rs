@@ -1,0 +1,106 @@
+//! All that an operator does to a living cluster, while programs write, watch, hold a lock and wait for one.
+//! They notice nothing but latency. // N2, N3, N4, N6
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::{Client, LockOptions, WatchOptions};
+use holdfast_cluster_tests::machines::{self, Site};
+use holdfast_cluster_tests::{bound, millis, report, wait_for};
+use tokio::sync::oneshot;
+
+use super::load::Load;
+use super::{SETTLE_MAX, begin, leader, votes};
+
+#[test]
+fn programs_notice_nothing_of_maintenance() -> anyhow::Result<()> {
+    machines::test(5, async |site| {
+        for machine in &site.machines()[..3] {
+            begin(site, machine, &[]).await?;
+        }
+        let load = Load::start(site).await?;
+        let (stop, stopped) = oneshot::channel();
+        let client = site.client_with(|config| config.namespace = "watched".to_owned());
+        let watching = tokio::spawn(watch_own_writes(client, stopped));
+        let locks = site.client().locks();
+        let held = locks.hold("job", &LockOptions::default()).await?;
+        let next = site.client().locks();
+        let next = tokio::spawn(async move { next.hold("job", &LockOptions::default()).await });
+        let waiter = async || locks.get("job").await.ok()??.waiting.pop();
+        let waiter = wait_for("the next one waits", SETTLE_MAX, waiter).await?;
+
+        maintain(site, &load).await?;
+
+        ensure!(held.is_live() && !next.is_finished());
+        held.release().await?;
+        ensure!(next.await??.lease().lease().id == waiter, "it had lost its place");
+        drop(stop);
+        let watched = watching.await??;
+        let (written, longest) = load.end().await?;
+        report(
+            "backup, 2 nodes added, 2 removed, 5 moves of the lead, a wiped disk and a roll, under 64 writers",
+            format!(
+                "{written} writes, 0 failed, 0 lost, the slowest {longest:.2?}; a lock and a place in its queue \
+                 kept, {watched} changes watched in order"
+            ),
+        );
+        ensure!(longest < bound(Duration::from_secs(1)), "a write took {longest:?}");
+        Ok(())
+    })
+}
+
+async fn maintain(site: &Site, load: &Load) -> anyhow::Result<()> {
+    let endpoints = [3, 4, 5].map(|number| site.machine(number).endpoint()).join(",");
+    let try_run =
+        |words: &[&str]| site.machine(3).holdfast(&[words, &["--endpoints", &endpoints]].concat());
+    let run = async |words: &[&str]| {
+        let ended = try_run(words)?;
+        ensure!(ended.code == Some(0), "{words:?}: {ended:?}");
+        load.go_on().await.map(|()| ended.stdout)
+    };
+    let file = site.machine(3).data_dir().with_extension("backup");
+    run(&["backup", &file.to_string_lossy(), "--verify"]).await?;
+    for number in [4, 5] {
+        begin(site, site.machine(number), &[]).await?;
+    }
+    for number in [1, 2] {
+        run(&["members", "remove", &format!("n{number}")]).await?;
+        site.machine(number).kill();
+    }
+    for _ in 0..5 {
+        run(&["members", "lead"]).await?;
+    }
+
+    let (wiped, _) = leader(site).await?;
+    let replace = ["members", "replace", &format!("n{}", wiped.number())];
+    ensure!(try_run(&replace)?.stderr.contains("is alive"));
+    wiped.kill();
+    std::fs::remove_dir_all(wiped.data_dir())?;
+    let said = run(&replace).await?;
+    let line = said.split_once("holdfast serve ").context("a command")?.1;
+    let line = line.replace(&format!("--client-addr {}", wiped.endpoint()), "");
+    wiped.serve(&line.split_whitespace().collect::<Vec<_>>())?;
+    votes(site, 3).await?;
+
+    for machine in &site.machines()[2..] {
+        ensure!(machine.stop().await?.success());
+        machine.serve(&[])?;
+        let is_healthy = async || try_run(&["status"]).ok().filter(|ended| ended.code == Some(0));
+        wait_for("the cluster is healthy", SETTLE_MAX, is_healthy).await?;
+        load.go_on().await?;
+    }
+    Ok(())
+}
+
+/// Writes until it is stopped; its watch must show each write, and nothing else. Returns their number.
+async fn watch_own_writes(client: Client, mut stop: oneshot::Receiver<()>) -> anyhow::Result<u64> {
+    let object = client.state().get_object_id("watched", "Test").await?;
+    let (mut watch, mut count) = (client.watch(WatchOptions::default()).await?, 0);
+    while tokio::time::timeout(millis(10), &mut stop).await.is_err() {
+        count += 1;
+        let written = client.state().set(object, "count", count.to_string()).await?;
+        let change = tokio::time::timeout(SETTLE_MAX, watch.next()).await??;
+        ensure!(change.revision == written.mod_revision, "{change:?} for {written:?}");
+    }
+    Ok(count)
+}

@@ -1,0 +1,149 @@
+//! A directory of commit ea948bb, with work in progress, opens whole after a kill at any step of its migration. // N7
+//!
+//! `cluster-tests/data/ea948bb-busy.tar.gz` was recorded as `old_data.rs` describes.
+
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::persistence::Store as _;
+use holdfast_cluster_tests::machines::{self, released};
+use holdfast_cluster_tests::{holdfast, report, scale};
+use holdfast_proto::v1;
+use holdfast_proto::v1::upload_request::Staged;
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use super::old_data::{Node, lines, tar};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// The system calls that end a step.
+const STEPS: &str = "/^(fsync|fdatasync|rename.*|unlink.*|mkdir.*|rmdir)$";
+
+/// The lease that owns a change source, the one that waits for it, an open upload, and its object.
+type Open = [u64; 4];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+    if !Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success()) {
+        return machines::skip("strace is missing, or not allowed");
+    }
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/data/ea948bb-busy.tar.gz");
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some()
+        && let Ok(program) = released()
+    {
+        record(&program, archive).await?;
+    }
+    for (kills, steps) in (1..).step_by(scale(1, 10)).enumerate() {
+        let dir = tempfile::tempdir()?;
+        tar(&["-xzf", archive, "-C", &dir.path().to_string_lossy()])?;
+        let had_started = kill_after(steps, &dir.path().join("data"))?;
+        check(dir.path()).await.with_context(|| format!("killed after {steps} steps"))?;
+        if had_started {
+            ensure!(kills > 2, "the migration was not seen");
+            report(
+                "migration of ea948bb, killed between its steps",
+                format!("whole after {kills} of {kills} kills"),
+            );
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Starts a node, slowed down, and kills it after so many steps; returns whether it served before.
+fn kill_after(steps: usize, data: &Path) -> anyhow::Result<bool> {
+    let mut strace = Command::new("strace");
+    strace.args([
+        "-f",
+        "-qq",
+        &format!("--trace={STEPS}"),
+        &format!("--inject={STEPS}:delay_enter=2000"),
+    ]);
+    strace.arg(holdfast()?).args(["serve", "--moved", "--data-dir"]).arg(data);
+    strace.args(["--client-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"]);
+    let mut strace = strace.stderr(Stdio::piped()).process_group(0).spawn()?;
+    let (mut done, mut outcome, mut said) = (0, None, String::new());
+    // To its end, which comes when the node is gone.
+    for line in BufReader::new(strace.stderr.take().context("a pipe")?).lines() {
+        let line = line?;
+        done += usize::from(line.contains("(DELAYED)"));
+        if outcome.is_none() && (done == steps || line.contains("serves clients")) {
+            kill_process_group(Pid::from_child(&strace), Signal::KILL)?;
+            outcome = Some(done < steps);
+        }
+        said += &line;
+    }
+    strace.wait()?;
+    if let Ok(lock) = std::fs::File::open(data.join("LOCK")) {
+        lock.lock()?;
+    }
+    outcome.context(said)
+}
+
+async fn check(dir: &Path) -> anyhow::Result<()> {
+    let (contents, [owner, waiter, upload_id, id]): (String, Open) =
+        serde_json::from_slice(&std::fs::read(dir.join("expected.json"))?)?;
+    let node = Node::start(&holdfast()?, dir, "--moved").await?;
+    node.answers_again().await?;
+    ensure!(node.contents().await? == contents);
+    let (client, mut raw) = (node.client(), node.raw().await?);
+    client.masters().close_lease(owner).await?;
+    let source = client.change_sources().get(raw.source("busy").await?).await?;
+    ensure!(source.and_then(|source| source.claimant?.lease) == Some(waiter), "the queue is lost");
+    let commit = v1::CommitUploadRequest {
+        context: raw.context(),
+        upload_id,
+        objects: 1,
+        ..Default::default()
+    };
+    raw.objects.commit_upload(commit).await?;
+    ensure!(node.store().load(id.to_string().parse()?).await?.root().body == lines("staged"));
+    Ok(())
+}
+
+async fn record(program: &Path, archive: &str) -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut node = Node::start(program, dir.path(), "--form").await?;
+    // The first part is in the stored state, and the second in the log.
+    node.fill().await?;
+    node.process.signal(Signal::TERM)?;
+    node.process.wait_end(super::SETTLE_MAX)?;
+    let mut node = Node::start(program, dir.path(), "--form").await?;
+    let open = begin_work(&node).await?;
+    std::fs::write(
+        dir.path().join("expected.json"),
+        serde_json::to_vec(&(node.contents().await?, open))?,
+    )?;
+    node.process.kill();
+    tar(&[
+        "--sparse",
+        "-czf",
+        archive,
+        "-C",
+        &dir.path().to_string_lossy(),
+        "data",
+        "expected.json",
+    ])
+}
+
+async fn begin_work(node: &Node) -> anyhow::Result<Open> {
+    let mut raw = node.raw().await?;
+    let (owner, waiter) = (raw.lease("owner", DAY_MS).await?, raw.lease("waiter", DAY_MS).await?);
+    let source = raw.source("busy").await?;
+    raw.claim(source, owner).await?;
+    node.client().change_sources().await_claim(waiter, source).await?;
+    let ids = v1::LeaseIdsRequest { context: raw.context(), count: 1, ..Default::default() };
+    let id = raw.objects.lease_ids(ids).await?.into_inner().first_id;
+    let open =
+        v1::OpenUploadRequest { context: raw.context(), idle_ms: DAY_MS, ..Default::default() };
+    let upload_id = raw.objects.open_upload(open).await?.into_inner().upload_id;
+    let record = Some(v1::ObjectRecord { id, class_name: "Job".to_owned(), ..Default::default() });
+    let objects = vec![v1::StagedObject { record, body: lines("staged"), chunks: Vec::new() }];
+    let staged = Some(Staged::Objects(v1::StagedObjects { objects }));
+    let request = v1::UploadRequest { upload_id, number: 1, staged, ..Default::default() };
+    let mut answers = raw.objects.upload(futures::stream::iter([request])).await?.into_inner();
+    while answers.message().await?.is_some() {}
+    Ok([owner, waiter, upload_id, id])
+}

@@ -1,0 +1,84 @@
+//! The worst day: docs/backups.md is followed to the letter, and an old majority comes back. // N6
+
+use anyhow::{bail, ensure};
+use holdfast_cluster_tests::machines::{self, Site};
+use holdfast_cluster_tests::wait_for;
+
+use super::three_machines::{blocks_of, healthy, install, run, says};
+use super::{SETTLE_MAX, all_there, client_of, leader, start, write};
+
+const PAGE: &str = "backups.md";
+const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
+
+#[test]
+fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::Result<()> {
+    machines::test(3, async |site| {
+        let check = install(site).await?;
+        let (first, survivor) = (site.machine(1), site.machine(3));
+        let (endpoints, set) =
+            ("--endpoints 10.0.0.1:7480,10.0.0.2:7480,10.0.0.3:7480", "holdfast state set a b");
+        let get = format!("holdfast state get a b {endpoints}");
+        run(first, &format!("{set} 1701 {endpoints}"))?;
+        run(first, &blocks_of(PAGE, "Taking backups", "sh")?[0])?;
+        run(first, &format!("{set} 1702 {endpoints}"))?;
+        says(survivor, "holdfast state get a b --local --endpoints 10.0.0.3:7480", "1702").await?;
+
+        [1, 2].into_iter().try_for_each(|number| run(site.machine(number), DESTROY))?;
+        let blocks = blocks_of(PAGE, "Recovering from a lost majority", "sh")?;
+        let [everywhere, compare, recover, start] = &blocks[..] else { bail!("{blocks:?}") };
+        on_all(site, everywhere)?;
+        says(survivor, compare, "may be missing").await?;
+        run(survivor, recover)?;
+        on_all(site, start)?;
+        healthy(first, &check).await?;
+        says(first, &get, "1702").await?;
+
+        on_all(site, DESTROY)?;
+        on_all(site, "rm -r /var/lib/holdfast.old")?;
+        on_all(site, everywhere)?;
+        run(first, &blocks_of(PAGE, "Restoring a backup", "sh")?[0])?;
+        on_all(site, start)?;
+        healthy(first, &check).await?;
+        says(first, &get, "1701").await
+    })
+}
+
+fn on_all(site: &Site, commands: &str) -> anyhow::Result<()> {
+    site.machines().iter().try_for_each(|machine| run(machine, commands))
+}
+
+#[test]
+fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()> {
+    machines::test(3, async |site| {
+        start(site, |_| Vec::new()).await?;
+        let keys = write(&site.client(), "before", 50).await?;
+        let (survivor, _) = leader(site).await?;
+        let others = || site.machines().iter().filter(|other| other.number() != survivor.number());
+        site.machines().iter().for_each(|machine| machine.kill());
+        let (new, old) = (survivor.data_dir(), survivor.data_dir().with_extension("old"));
+        std::fs::rename(&new, &old)?;
+        let (new, old) = (new.to_string_lossy(), old.to_string_lossy());
+        let ended = survivor.holdfast(&["recover", &old, "--into", &new])?;
+        ensure!(ended.code == Some(0), "{ended:?}");
+        let ended = survivor.holdfast(&["serve", "--data-dir", &old])?;
+        ensure!(ended.stderr.contains("was recovered from it"), "{ended:?}");
+
+        // They were not dead after all, and have a leader before the new node is up.
+        others().try_for_each(|machine| machine.serve(&[]))?;
+        let client = site.client();
+        write(&client, "in vain", 1).await?;
+        survivor.serve(&[])?;
+        for machine in others() {
+            let ends = async || machine.check().is_err().then_some(());
+            wait_for("the old node ends", SETTLE_MAX, ends).await?;
+            ensure!(machine.said()?.contains("error[replaced]"), "{}", machine.said()?);
+            machine.kill();
+        }
+        // A second recovery would replace the first, and lose its writes.
+        let again = survivor.holdfast(&["recover", &old])?;
+        ensure!(again.stderr.contains("already been recovered"), "{again:?}");
+        // Their client changes over, although only one of its three endpoints answers.
+        let after = write(&client, "after", 1).await?;
+        all_there(&client_of(site, &[survivor.number()]), &[keys, after].concat()).await
+    })
+}

@@ -1,0 +1,68 @@
+//! The first state of a cluster that continues another one, after a restore or a recovery.
+//!
+//! The old cluster may have gone on beyond this state, and nobody knows how far. So the new one numbers
+//! everything from a *floor* that its founder chooses above all numbers that any cluster has given out.
+//!
+//! # Invariants
+//!
+//! - Values, variables, stored objects, masters and change sources keep their ids and revisions.
+//! - Everything with a deadline has ended: sessions, leases with their claims, locks and queues, rights to
+//!   create, and uploads that were not committed. They end by ordinary ticks, so no connector is special.
+//! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
+
+use crate::apply::entry::{Entry, Request, sessions_from};
+use crate::apply::machine::Payload;
+use crate::ground::fault::Fault;
+use crate::ground::header::LogPosition;
+use crate::ground::level;
+use crate::ground::limits::LEASE_TTL_MS_MAX;
+use crate::ground::rows::{Kind, Made, State};
+use crate::ground::table::Counter;
+
+/// The counters that give out ids.
+const IDS: [Counter; 4] =
+    [Counter::Objects, Counter::Masters, Counter::ChangeSources, Counter::StoredObjects];
+
+/// What the founder of the new cluster decides.
+#[derive(Clone, Copy, Debug)]
+pub struct Succession<'a> {
+    /// A number above all revisions, and all counts of ids, of earlier clusters.
+    pub floor: u64,
+    /// As for [`Request::raise`].
+    pub random: u64,
+    /// The wall clock, in milliseconds since 1970. For display only.
+    pub wall_ms: u64,
+    /// The members of the new cluster, in the caller's encoding.
+    pub members: &'a [u8],
+}
+
+impl State {
+    /// The state with which a new cluster continues this one. It names no body that this one does not name.
+    pub fn into_successor(mut self, succession: Succession<'_>) -> Result<State, Fault> {
+        let Succession { floor, random, wall_ms, members } = succession;
+        let above = |number: u64| if number < floor { floor } else { number.saturating_add(floor) };
+        self.header.revision = above(self.header.revision);
+        let raises = (self.header.level..level::KNOWN).map(|from| Request::raise(from + 1, random));
+        // All leases lapse at once, so that no waiting lease is granted anything.
+        let clock_ms = self.header.clock_ms.saturating_add(LEASE_TTL_MS_MAX);
+        self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: raises.collect() }))?;
+        while let Some(clock_ms) = self.next_deadline_ms() {
+            self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: Vec::new() }))?;
+        }
+        let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
+        self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
+            for counter in IDS {
+                // An import can have raised it beyond the floor.
+                counter.set(txn, above(counter.get(txn.view())?))?;
+            }
+            Counter::SessionsFrom.set(txn, sessions_from(random))
+        })?;
+        self.apply_next(Payload::Membership(members))?;
+        Ok(self)
+    }
+
+    fn apply_next(&mut self, payload: Payload<'_>) -> Result<(), Fault> {
+        let (index, term) = self.header.applied.map_or((0, 1), |at| (at.index + 1, at.term.max(1)));
+        self.apply(LogPosition { index, term }, payload).map(drop)
+    }
+}

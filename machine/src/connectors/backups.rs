@@ -1,0 +1,64 @@
+//! The record of the last backup, so that every node can report its age.
+//!
+//! Invariant: it is bookkeeping. It raises no revision, and nothing is decided by it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ground::fault::{Fault, Stop};
+use crate::ground::level;
+use crate::ground::operation::{Context, Operation};
+use crate::ground::refusal::Refusal;
+use crate::ground::rows::State;
+use crate::ground::table::{Counter, Txn, View};
+
+/// A write. It needs no session: repeating it does no harm.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    /// Notes that a backup has just been stored.
+    Note,
+}
+
+/// What a write did.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// The time is noted.
+    Noted,
+}
+
+impl Operation for Command {
+    type Reply = Reply;
+
+    fn validate(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn level(&self) -> u32 {
+        level::BACKUPS
+    }
+
+    fn needs_session(&self) -> bool {
+        false
+    }
+
+    fn text_bytes(&self) -> usize {
+        0
+    }
+
+    fn raises_revision(&self) -> bool {
+        false
+    }
+
+    fn growth(&self, _: View<'_>) -> Result<u64, Fault> {
+        Ok(0)
+    }
+
+    fn apply(&self, txn: &mut Txn<'_>, _: Context) -> Result<Reply, Stop> {
+        Counter::BackupWallMs.set(txn, txn.wall_ms)?;
+        Ok(Reply::Noted)
+    }
+}
+
+/// When the last backup was stored, by the leader's wall clock, in milliseconds since 1970; 0 if never.
+pub fn last_wall_ms(state: &State) -> Result<u64, Fault> {
+    Counter::BackupWallMs.get(state.view())
+}

@@ -1,0 +1,72 @@
+//! Work on data directories whose node does not run: backup, restore and recovery.
+//!
+//! Restore and recovery both found a new cluster of one node in an empty directory (`successor.rs`). The first
+//! takes its state from a backup, and the second from a directory that has survived (`survivor.rs`).
+//! All functions block.
+
+mod successor;
+mod survivor;
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use holdfast_machine::State;
+
+pub use successor::Founded;
+pub use survivor::{Survey, Survivor};
+
+use crate::backup::{self, Head, Reader, damaged};
+use crate::serve::ServeError;
+use successor::{Origin, Target};
+
+/// Reads a backup and checks all its checksums, in constant memory.
+///
+/// # Errors
+/// `bad-backup`, `newer-format`, or `local-files` if it cannot be read.
+pub fn check(file: &Path) -> Result<Head, ServeError> {
+    File::open(file).and_then(backup::check).map_err(|error| unreadable(file, &error))
+}
+
+/// Founds a new cluster from a backup, in an empty directory. It takes as much memory as a node does.
+///
+/// # Errors
+/// As [`check`]; `not-empty`, `clock-behind`, or whatever keeps the directory from being written. The
+/// directory is then as empty as it was.
+pub fn restore(file: &Path, data_dir: &Path) -> Result<(Head, Founded), ServeError> {
+    let failed = |error| unreadable(file, &error);
+    let (head, mut reader) = File::open(file).and_then(Reader::open).map_err(failed)?;
+    let target = Target::take(data_dir)?;
+    let mut rows = Vec::new();
+    reader.rows(|key, value| rows.push((key.into(), value.into()))).map_err(failed)?;
+    let state = State::from_rows(rows).map_err(|fault| {
+        let is_newer = matches!(fault, holdfast_machine::Fault::UnknownLevel { .. });
+        failed(if is_newer {
+            io::Error::new(io::ErrorKind::Unsupported, fault)
+        } else {
+            damaged(fault)
+        })
+    })?;
+    if Head::of(&head.cluster_id, &state, head.unix_ms) != head {
+        return Err(failed(damaged("its state has another digest than its head")));
+    }
+    let origin = Origin { unix_ms: head.unix_ms, replaces: None };
+    let founded = target.found(state, origin, |put| reader.bodies(put).map_err(failed))?;
+    Ok((head, founded))
+}
+
+fn unreadable(file: &Path, error: &io::Error) -> ServeError {
+    let (code, help) = if error.kind() == io::ErrorKind::InvalidData {
+        ("bad-backup", "use another copy of this backup, or an older backup")
+    } else if error.kind() == io::ErrorKind::Unsupported {
+        ("newer-format", "use the release that wrote it, or a newer one")
+    } else {
+        ("local-files", "name a file that holdfast backup wrote, and that this user may read")
+    };
+    ServeError::new(
+        code,
+        format!("cannot use the backup {}", file.display()),
+        error.to_string(),
+        help,
+    )
+}

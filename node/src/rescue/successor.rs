@@ -1,0 +1,245 @@
+//! Founding a cluster of one node that continues the state of another cluster.
+//!
+//! The node gets the state as if from a snapshot, and a log that is purged up to it. Its addresses are
+//! unknown; it records them at its first start, as a node does that has moved.
+//!
+//! Numbers go on from the microseconds since 1970 (decision 21).
+//!
+//! Invariant: IDENTITY is written last, so no node starts in a directory that a crash left unfinished.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::{fs, io};
+
+use holdfast_machine::{State, Succession, objects};
+use uuid::{Builder, Uuid};
+
+use crate::raft::codec;
+use crate::raft::machine::snapshot_meta;
+use crate::raft::types::{Member, Membership, Vote};
+use crate::runtime;
+use crate::serve::ServeError;
+use crate::store::{Building, DataDir, Done, Identity, LogStore, Place, StateStore};
+
+const NODE_ID: u64 = 1;
+/// A directory with only these names is empty: a file system's own, and those that a refused start leaves.
+const NOTHING: [&str; 3] = ["lost+found", "LOCK", "CURRENT"];
+/// By how much the clock of another machine may be ahead, in milliseconds.
+const SKEW_MS_MAX: u64 = 60_000;
+
+/// The first node of a restored or recovered cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Founded {
+    /// The id of the new cluster.
+    pub cluster_id: String,
+    /// Its first revision.
+    pub revision: u64,
+    /// The data directory, absolute.
+    pub data_dir: PathBuf,
+}
+
+/// Where a state comes from.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    /// The latest time that it knows of, in milliseconds since 1970.
+    pub(super) unix_ms: u64,
+    /// The cluster that nodes and clients are to refuse once they meet the new one.
+    pub(super) replaces: Option<Uuid>,
+}
+
+/// Takes a body of the old state.
+pub(super) type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
+
+/// A locked directory that was empty. It is emptied again if it is dropped without an identity.
+pub(super) struct Target(DataDir);
+
+impl Target {
+    pub(super) fn take(path: &Path) -> Result<Target, ServeError> {
+        // Before opening, which writes there; and again under its lock.
+        check_empty(path)?;
+        let dir = DataDir::open(path, Arc::new(|_: &str| {}))?;
+        check_empty(path)?;
+        dir.check_place(false)?;
+        Ok(Target(dir))
+    }
+
+    /// Founds the cluster. `bodies` has to put every body of the old state.
+    pub(super) fn found(
+        self,
+        old: State,
+        origin: Origin,
+        bodies: impl FnOnce(Put<'_>) -> Result<(), ServeError>,
+    ) -> Result<Founded, ServeError> {
+        let (dir, wall_ms) = (&self.0, runtime::wall_ms());
+        let floor = floor(wall_ms, origin.unix_ms, old.header().revision)?;
+        let failed = |error: io::Error| unwritable(dir.path(), &error);
+        // 0 means "none" on the wire.
+        let incarnation = rand::random::<u64>() | 1;
+        let members = &members(incarnation).map_err(failed)?;
+        let succession = Succession { floor, random: rand::random(), wall_ms, members };
+        let state = old.into_successor(succession).map_err(|fault| inconsistent(&fault))?;
+        if let Some(broken) = state.audit().map_err(|fault| inconsistent(&fault))?.first() {
+            return Err(inconsistent(broken));
+        }
+        let (store, _) = StateStore::open(dir)?;
+        let mut building = store.build().map_err(failed)?;
+        self.take_bodies(&state, &mut building, bodies)?;
+        let (log, _) = LogStore::open(dir, 0)?;
+        install(&state, building, &store, &log).map_err(failed)?;
+        let cluster_id = origin.replaces.map_or_else(Uuid::now_v7, |old| id_after(old, wall_ms));
+        dir.write_restored(Identity {
+            format: 0,
+            cluster_id: Some(cluster_id.into_bytes()),
+            node_id: NODE_ID,
+            incarnation,
+            place: Place::default(),
+        })?;
+        let (cluster_id, revision) = (cluster_id.to_string(), state.header().revision);
+        Ok(Founded { cluster_id, revision, data_dir: dir.path().to_owned() })
+    }
+
+    /// Keeps the bodies that the new state names; those of unfinished uploads are gone.
+    fn take_bodies(
+        &self,
+        state: &State,
+        building: &mut Building,
+        bodies: impl FnOnce(Put<'_>) -> Result<(), ServeError>,
+    ) -> Result<(), ServeError> {
+        let named = objects::chunks(state).map(|chunk| chunk.map(|(hash, _)| hash.0));
+        let named: BTreeSet<_> =
+            named.collect::<Result<_, _>>().map_err(|fault| inconsistent(&fault))?;
+        // An error of this disk must not be blamed on the source.
+        let mut own_error = None;
+        let read = bodies(&mut |body| {
+            if named.contains(blake3::hash(body).as_bytes()) {
+                building
+                    .put_body(body)
+                    .inspect_err(|error| own_error = Some(unwritable(self.0.path(), error)))?;
+            }
+            Ok(())
+        });
+        own_error.map_or(read, Err)?;
+        match *building.bodies() == named {
+            true => Ok(()),
+            false => Err(inconsistent(&"the body of a stored object is missing")),
+        }
+    }
+}
+
+impl Drop for Target {
+    fn drop(&mut self) {
+        if self.0.identity().is_none() {
+            // What cannot be removed stays; the next attempt names it, and no node starts there.
+            let _ = self.0.remove_stores();
+        }
+    }
+}
+
+/// The number from which the new cluster counts.
+fn floor(now_ms: u64, origin_ms: u64, revision: u64) -> Result<u64, ServeError> {
+    let floor = now_ms.saturating_mul(1000);
+    if now_ms + SKEW_MS_MAX < origin_ms || floor <= revision {
+        return Err(ServeError::new(
+            "clock-behind",
+            "the clock of this machine is behind the data",
+            "the new cluster derives its ids and fences from the clock, and could repeat old ones",
+            "set the clock, and run the command again",
+        ));
+    }
+    Ok(floor)
+}
+
+fn members(incarnation: u64) -> io::Result<bytes::Bytes> {
+    let member = Member { incarnation, promote: true, ..Member::default() };
+    let members =
+        Membership::new(vec![BTreeSet::from([NODE_ID])], BTreeMap::from([(NODE_ID, member)]));
+    Ok(codec::encode(&members.map_err(io::Error::other)?))
+}
+
+/// Makes the state and its log durable, and closes them. The store reads every row and body back.
+fn install(
+    state: &State,
+    building: Building,
+    store: &StateStore,
+    log: &LogStore,
+) -> io::Result<()> {
+    let last = snapshot_meta(state)?.last_log_id.expect("a successor has applied its membership");
+    let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
+    store.install(building, rows, state.header_row(), last.index)?;
+    let vote = Vote::new(last.leader_id.term, NODE_ID);
+    durable(|done| log.save_vote(codec::encode(&vote).to_vec(), done))?;
+    durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))?;
+    store.shutdown();
+    log.shutdown();
+    Ok(())
+}
+
+fn durable(start: impl FnOnce(Done)) -> io::Result<()> {
+    let (done, outcome) = mpsc::channel();
+    // The receiver waits below.
+    start(Box::new(move |result| drop(done.send(result))));
+    outcome.recv().map_err(io::Error::other)?
+}
+
+/// An id that [succeeds](holdfast_proto::succeeds) the old one.
+fn id_after(old: Uuid, now_ms: u64) -> Uuid {
+    let old_ms = old.as_u64_pair().0 >> 16;
+    let new = Builder::from_unix_timestamp_millis(now_ms.max(old_ms + 1), &rand::random());
+    Uuid::from_u64_pair(new.as_uuid().as_u64_pair().0, old.as_u64_pair().1)
+}
+
+fn check_empty(path: &Path) -> Result<(), ServeError> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(|error| unwritable(path, &error))?,
+    };
+    for entry in entries {
+        let name = entry.map_err(|error| unwritable(path, &error))?.file_name();
+        if !NOTHING.iter().any(|nothing| name == *nothing) {
+            return Err(ServeError::new(
+                "not-empty",
+                format!("the directory {} is not empty", path.display()),
+                format!("it contains {}, and a new cluster overwrites nothing", name.display()),
+                "move its content aside, or name another directory",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> ServeError {
+    let what = format!("cannot write the new cluster to {}", path.display());
+    let help = "check that the directory is writable and that its disk has space";
+    ServeError::new("data-dir-unwritable", what, error.to_string(), help)
+}
+
+fn inconsistent(cause: &dyn ToString) -> ServeError {
+    let help = "use another backup, or the directory of another node";
+    ServeError::new("bad-backup", "the old state contradicts itself", cause.to_string(), help)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::succeeds;
+
+    use super::*;
+
+    #[test]
+    fn a_recovered_id_succeeds_the_old_one_whatever_the_clock_says() {
+        let old = Uuid::now_v7();
+        for now_ms in [0, runtime::wall_ms()] {
+            let (new, old) = (id_after(old, now_ms).to_string(), old.to_string());
+            assert!(succeeds(&new, &old) && !succeeds(&old, &new) && !succeeds(&old, &old));
+        }
+        let formed_later = Builder::from_unix_timestamp_millis(1 << 47, &rand::random());
+        assert!(!succeeds(&formed_later.as_uuid().to_string(), &old.to_string()));
+        assert!(!succeeds("b", "a") && !succeeds(&old.to_string(), ""));
+    }
+
+    #[test]
+    fn a_clock_behind_the_data_is_refused() {
+        assert_eq!(floor(5, 5 + SKEW_MS_MAX, 4_999).ok(), Some(5_000));
+        assert!(floor(5, 6 + SKEW_MS_MAX, 0).is_err() && floor(5, 5, 5_000).is_err());
+    }
+}

@@ -1,0 +1,197 @@
+//! Everything that the directory of a stopped node has.
+//!
+//! Its state is the stored one with the *whole* log applied, in memory only. A node does not know which of its
+//! last entries a majority had, and each of them may have been acknowledged.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use holdfast_machine::{State, objects};
+use openraft::EntryPayload;
+use uuid::Uuid;
+
+use super::successor::{Founded, Origin, Target};
+use crate::backup::{self, Head};
+use crate::raft::codec;
+use crate::raft::machine::{apply_entry, snapshot_meta};
+use crate::runtime;
+use crate::serve::{RECOVERED_AS, ServeError};
+use crate::store::{DataDir, Hash, LogStart, LogStore, StateStore};
+
+/// How much of the log is read at a time, in bytes.
+const READ_BYTES_MAX: u64 = 1 << 20;
+/// How many of the last entries are searched for a time. Those of elections and members have none.
+const DATED_WITHIN: u64 = 64;
+
+/// How far a directory goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Survey {
+    /// Where it is, absolute.
+    pub data_dir: PathBuf,
+    /// Its cluster.
+    pub cluster_id: String,
+    /// Its node.
+    pub node_id: u64,
+    /// The term of its last entry. Of two directories, the one with the higher term has more, and in one
+    /// term the one with the higher index (Raft, section 5.4.1).
+    pub term: u64,
+    /// The index of its last entry.
+    pub index: u64,
+    /// The revision after that entry.
+    pub revision: u64,
+    /// The time of its last dated entry, in milliseconds since 1970; `None` if its log has none.
+    pub unix_ms: Option<u64>,
+    /// The client endpoints of the members, by node id.
+    pub members: BTreeMap<u64, String>,
+}
+
+impl Survey {
+    /// Whether that cluster was recovered from this one.
+    pub fn is_replaced_by(&self, cluster_id: &str) -> bool {
+        holdfast_proto::succeeds(cluster_id, &self.cluster_id)
+    }
+}
+
+/// The opened and locked directory of a stopped node.
+pub struct Survivor {
+    dir: DataDir,
+    cluster_id: Uuid,
+    store: StateStore,
+    replayed: Replayed,
+    survey: Survey,
+}
+
+struct Replayed {
+    state: State,
+    /// The bodies that are only in the log.
+    bodies: BTreeMap<Hash, Arc<[u8]>>,
+    unix_ms: Option<u64>,
+}
+
+impl Survivor {
+    /// Reads a directory, or a copy of one. A directory of an older release is migrated, as at a start.
+    ///
+    /// # Errors
+    /// `data-dir-in-use` while its node runs, `no-cluster-here`, or the errors of a damaged directory.
+    pub fn open(path: &Path) -> Result<Survivor, ServeError> {
+        let empty = || {
+            let what = format!("{} has no data of a cluster", path.display());
+            ServeError::new(
+                "no-cluster-here",
+                what,
+                "",
+                "name the data directory of a stopped node",
+            )
+        };
+        // Opening would create it.
+        if path.join("IDENTITY").try_exists().is_ok_and(|exists| !exists) {
+            return Err(empty());
+        }
+        let dir = DataDir::open(path, Arc::new(|_: &str| {}))?;
+        let identity = dir.identity().ok_or_else(empty)?;
+        let cluster_id = Uuid::from_bytes(identity.cluster_id.ok_or_else(empty)?);
+        let (store, rows) = StateStore::open(&dir)?;
+        let (log, start) = LogStore::open(&dir, store.synced_index())?;
+        let state = if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) };
+        let replayed =
+            state.map_err(io::Error::other).and_then(|state| replay(state, &log, &start));
+        let replayed = replayed.map_err(|error| damaged(path, &error))?;
+        let meta = snapshot_meta(&replayed.state).map_err(|error| damaged(path, &error))?;
+        let last = meta.last_log_id.ok_or_else(empty)?;
+        let members = meta.last_membership.nodes();
+        let survey = Survey {
+            data_dir: dir.path().to_owned(),
+            cluster_id: cluster_id.to_string(),
+            node_id: identity.node_id,
+            term: last.leader_id.term,
+            index: last.index,
+            revision: replayed.state.header().revision,
+            unix_ms: replayed.unix_ms,
+            members: members.map(|(id, member)| (*id, member.client_endpoint.clone())).collect(),
+        };
+        Ok(Survivor { dir, cluster_id, store, replayed, survey })
+    }
+
+    /// How far it goes.
+    pub fn survey(&self) -> &Survey {
+        &self.survey
+    }
+
+    /// Writes a backup. `emit` gets the next bytes of the file, and how many bytes of how many are done.
+    ///
+    /// # Errors
+    /// Those of `emit`; `InvalidData` if a body is damaged.
+    pub fn backup(
+        &self,
+        mut emit: impl FnMut(&[u8], u64, u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (state, unix_ms) = (&self.replayed.state, self.survey.unix_ms);
+        let head =
+            Head::of(&self.survey.cluster_id, state, unix_ms.unwrap_or_else(runtime::wall_ms));
+        let mut emit = |data: Vec<u8>, done| emit(&data, done, head.state_bytes);
+        backup::write(&head, state, |hash| self.body(hash), &mut emit)
+    }
+
+    /// Founds the cluster that replaces this one, in an empty directory. No node starts in the old directory
+    /// again, but its data stays.
+    ///
+    /// # Errors
+    /// As [`restore`](super::restore).
+    pub fn recover(self, into: &Path) -> Result<Founded, ServeError> {
+        let state = &self.replayed.state;
+        let origin =
+            Origin { unix_ms: self.survey.unix_ms.unwrap_or(0), replaces: Some(self.cluster_id) };
+        let founded = Target::take(into)?.found(state.clone(), origin, |put| {
+            objects::chunks(state)
+                .try_for_each(|chunk| put(&self.body(&chunk.map_err(io::Error::other)?.0.0)?))
+                .map_err(|error| damaged(self.dir.path(), &error))
+        })?;
+        self.dir.set_forgot(&format!("{RECOVERED_AS}{}", founded.cluster_id))?;
+        Ok(founded)
+    }
+
+    fn body(&self, hash: &Hash) -> io::Result<Arc<[u8]>> {
+        self.replayed.bodies.get(hash).cloned().map_or_else(|| self.store.body(hash), Ok)
+    }
+}
+
+fn replay(state: State, log: &LogStore, start: &LogStart) -> io::Result<Replayed> {
+    let unapplied = state.header().applied.map_or(0, |at| at.index + 1);
+    if start.purged_index.is_some_and(|purged| purged >= unapplied) {
+        return Err(io::Error::other("entries are missing between its state and its log"));
+    }
+    let mut replayed = Replayed { state, bodies: BTreeMap::new(), unix_ms: None };
+    let end = start.last_index.map_or(0, |last| last + 1);
+    let dated_from = end.saturating_sub(DATED_WITHIN);
+    let mut next = unapplied.min(dated_from);
+    while next < end {
+        let records = log.read(next..end, READ_BYTES_MAX)?;
+        next = records.last().ok_or_else(|| io::Error::other("its log ends early"))?.0 + 1;
+        for (index, record) in records {
+            let entry = codec::decode_record(index, &record)?;
+            if index >= dated_from
+                && let EntryPayload::Normal(batch) = &entry.payload
+            {
+                let batch = holdfast_machine::Entry::decode(&batch.0).map_err(io::Error::other)?;
+                replayed.unix_ms = Some(batch.wall_ms);
+            }
+            if index >= unapplied {
+                for body in apply_entry(&mut replayed.state, &entry)?.bodies {
+                    match body.bytes {
+                        Some(bytes) => replayed.bodies.insert(body.hash.0, bytes),
+                        None => replayed.bodies.remove(&body.hash.0),
+                    };
+                }
+            }
+        }
+    }
+    Ok(replayed)
+}
+
+fn damaged(path: &Path, error: &io::Error) -> ServeError {
+    let what = format!("the data in {} cannot be used", path.display());
+    let help = "use the directory of another node, or restore a backup";
+    ServeError::new("store-damaged", what, error.to_string(), help)
+}
