@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Ended, ports, serve_until_end};
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 /// A refusal comes at once, or when the leader has been asked; far above what it takes.
 const REFUSED_WITHIN: Duration = Duration::from_secs(20);
@@ -107,7 +108,7 @@ async fn a_copied_directory_is_refused() -> anyhow::Result<()> {
         if !is_running {
             cluster.kill(follower);
         }
-        copy_dir(&cluster.data_dir(follower), &copy)?;
+        copy_node(&cluster, follower, &copy)?;
         let ended = serve(&on_other_ports(&copy, &[])?)?;
         refused(&ended, "copied-directory", 8, &["--moved", "--join"])?;
         std::fs::remove_dir_all(&copy)?;
@@ -124,7 +125,7 @@ async fn a_copy_started_as_moved_beside_its_original_is_refused() -> anyhow::Res
         [("of-a-follower", cluster.follower().await?), ("of-the-leader", cluster.leader().await?)]
     {
         let copy = cluster.dir().join(name);
-        copy_dir(&cluster.data_dir(index), &copy)?;
+        copy_node(&cluster, index, &copy)?;
         // Whatever it is told, and however often.
         for more in [&["--moved"][..], &[], &["--moved"]] {
             let ended = serve(&on_other_ports(&copy, more)?)?;
@@ -286,6 +287,17 @@ fn refused(ended: &Ended, code: &str, exit: i32, names: &[&str]) -> anyhow::Resu
     }
     ensure!(ended.stdout.is_empty(), "it said on stdout: {}", ended.stdout);
     Ok(())
+}
+
+/// Copies the directory of a node as it is at one moment. A copy of files that are being written is damaged.
+fn copy_node(cluster: &Cluster, index: usize, to: &PathBuf) -> anyhow::Result<()> {
+    let Some(pid) = cluster.pid(index) else { return copy_dir(&cluster.data_dir(index), to) };
+    cluster.pause(index)?;
+    let pid = Pid::from_raw(pid.try_into()?).context("a pid")?;
+    // It returns when all threads have stopped.
+    waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED)?;
+    copy_dir(&cluster.data_dir(index), to)?;
+    cluster.resume(index)
 }
 
 fn copy_dir(from: &Path, to: &PathBuf) -> anyhow::Result<()> {
