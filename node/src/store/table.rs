@@ -137,11 +137,8 @@ impl Table {
         if is_older {
             newer = Content::default();
         }
-        let mut since = Since::default();
-        for (key, value) in std::mem::take(&mut newer.rows) {
-            since.note(&key, value.as_ref(), !rows.contains_key(&key));
-            rows.insert(key, value);
-        }
+        let since = Since::between(&rows, &newer.rows);
+        rows.append(&mut newer.rows);
         rows.retain(|_, value| value.is_some());
         let mut table = Self {
             path: path.to_owned(),
@@ -310,22 +307,37 @@ fn put_in_place(path: &Path, aside: &str, name: &str) -> io::Result<()> {
     record::sync_dir(path)
 }
 
+/// What a changed row takes in a file.
+fn weight(key: &[u8], value: Option<&Arc<[u8]>>) -> u64 {
+    ROW_BYTES + (key.len() + value.map_or(0, |value| value.len())) as u64
+}
+
 impl Since {
+    /// As [`Since::note`] for each changed row, in one pass over both maps: a search for each slows a start.
+    fn between(base: &ChangedRows, changed: &ChangedRows) -> Since {
+        let mut base = base.keys().peekable();
+        let rows = changed.iter().filter_map(|(key, value)| {
+            while base.next_if(|earlier| *earlier < key).is_some() {}
+            let is_in_base = base.peek() == Some(&key);
+            (value.is_some() || is_in_base)
+                .then(|| (Arc::clone(key), ChangedRow { value: value.clone(), is_in_base }))
+        });
+        let rows: BTreeMap<_, _> = rows.collect();
+        Since { bytes: rows.iter().map(|(key, row)| weight(key, row.value.as_ref())).sum(), rows }
+    }
+
     /// Notes a changed row; `is_new` says whether there was none before this change.
     fn note(&mut self, key: &Arc<[u8]>, value: Option<&Arc<[u8]>>, is_new: bool) {
-        let weight = |value: Option<&Arc<[u8]>>| {
-            ROW_BYTES + (key.len() + value.map_or(0, |value| value.len())) as u64
-        };
         let is_in_base = match self.rows.entry(Arc::clone(key)) {
             Entry::Vacant(_) => !is_new,
             Entry::Occupied(entry) => {
                 let before = entry.remove();
-                self.bytes -= weight(before.value.as_ref());
+                self.bytes -= weight(key, before.value.as_ref());
                 before.is_in_base
             }
         };
         if value.is_some() || is_in_base {
-            self.bytes += weight(value);
+            self.bytes += weight(key, value);
             let row = ChangedRow { value: value.cloned(), is_in_base };
             self.rows.insert(Arc::clone(key), row);
         }
