@@ -324,9 +324,11 @@ async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
             cut(&proxies, until)
         );
         let (faults, cuts) = (faults?, cuts?);
-        let held = held.into_iter().collect::<anyhow::Result<Vec<usize>>>()?;
+        let (held, waits): (Vec<usize>, Vec<Duration>) =
+            held.into_iter().collect::<anyhow::Result<_>>()?;
+        let waited = Percentiles::of(waits).worst();
         let least = held.iter().min().copied().unwrap_or(0);
-        ensure!(least > 0, "somebody never got the lock: {held:?}");
+        ensure!(waited < Duration::from_secs(250), "somebody starved for {waited:?}");
         let ran = notes(&notes_at)?;
         let most = most_at_once(&ran);
         ensure!(most <= slots, "{most} commands ran at once");
@@ -340,7 +342,7 @@ async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
             &format!("lock with {slots} slots, {} processes", held.len()),
             format!(
                 "{} commands ({ended_by_guard} outlived their holder), at most {most} at once, each slot's fences rise; {faults} faults of nodes, {cuts} \
-                 cuts; the least lucky ran {least}",
+                 cuts; the least lucky ran {least}, the longest wait was {waited:.0?}",
                 ran.len()
             ),
         );
@@ -348,14 +350,15 @@ async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Runs one command after the other; some are killed or frozen. Returns how many ended well.
+/// Runs one command after the other; some are killed or frozen. Returns how many ended well, and the
+/// longest wait.
 async fn work(
     endpoints: Vec<String>,
     worker: usize,
     slots: usize,
     notes_at: PathBuf,
     until: Instant,
-) -> anyhow::Result<usize> {
+) -> anyhow::Result<(usize, Duration)> {
     let (name, slots) = (format!("storm-{slots}"), slots.to_string());
     let options = [&name, "--ttl", "2s", "--slots", &slots];
     // The command does it to the holder, the parent of its guard, as soon as it has the lock.
@@ -365,7 +368,7 @@ async fn work(
         )
     };
     let hit = notes_at.with_extension(worker.to_string());
-    let mut done = 0;
+    let (mut done, mut longest) = (0, Duration::ZERO);
     while done == 0 || Instant::now() < until {
         let fate = rand::random_range(0..scale(50, 16));
         let (prelude, count) = match fate {
@@ -397,9 +400,12 @@ async fn work(
             _ => {}
         }
         // It says so if it has lost the lock; then another one may have it.
-        done += usize::from(holder.code(scale(5, 2) * LONG).await? == Some(0));
+        let (began, within) =
+            (Instant::now(), until.saturating_duration_since(Instant::now()) + 2 * LONG);
+        done += usize::from(holder.code(within).await? == Some(0));
+        longest = longest.max(began.elapsed());
     }
-    Ok(done)
+    Ok((done, longest))
 }
 
 /// Kills, freezes or cuts off a node every few seconds; returns how often.
@@ -433,7 +439,9 @@ async fn trouble(cluster: &Cluster, until: Instant) -> anyhow::Result<usize> {
 async fn cut(proxies: &[Proxy], until: Instant) -> anyhow::Result<usize> {
     let mut count = 0;
     while Instant::now() < until {
-        tokio::time::sleep(millis(rand::random_range(1000..4000))).await;
+        // A waiter loses its place with its lease, so a long queue needs time to move between two cuts.
+        let pause = millis(rand::random_range(1000..4000)) * scale(15, 1);
+        tokio::time::sleep(pause.min(until.saturating_duration_since(Instant::now()))).await;
         for proxy in proxies {
             proxy.cut().await?;
         }
