@@ -17,7 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     files.sort();
     let api = protox::compile(files, ["proto"])?;
     std::fs::write(Path::new(&out).join("holdfast.v1.bin"), api.encode_to_vec())?;
-    std::fs::write(Path::new(&out).join("calls.rs"), calls_macro(&api))?;
+    std::fs::write(Path::new(&out).join("calls.rs"), calls_macro(&api) + &services_macro(&api))?;
     tonic_prost_build::configure().compile_fds(api)?;
     let peer = protox::compile(PEER, ["proto"])?;
     tonic_prost_build::configure().bytes(".holdfast.peer.v1").compile_fds(peer)?;
@@ -30,6 +30,31 @@ fn calls_macro(api: &FileDescriptorSet) -> String {
     format!(
         "/// Invokes a macro once for each call of the client API; see the [crate].\n\
          #[macro_export]\nmacro_rules! for_each_call {{ ($each:ident) => {{\n{calls}}} }}\n"
+    )
+}
+
+/// The source of `for_each_service!`, which `src/lib.rs` describes.
+fn services_macro(api: &FileDescriptorSet) -> String {
+    let mut lines = String::new();
+    for service in api.file.iter().flat_map(|file| &file.service) {
+        lines += &format!("$each!({}_server::{}", snake_case(service.name()), service.name());
+        for method in &service.method {
+            let [mut request, mut response] = [method.input_type(), method.output_type()]
+                .map(|name| name.replace(".holdfast.v1.", "$crate::v1::"));
+            if method.client_streaming() {
+                request = format!("::tonic::Streaming<{request}>");
+            }
+            let name = method.name();
+            if method.server_streaming() {
+                response = format!("Self::{name}Stream, {name}Stream");
+            }
+            lines += &format!(" \"{name}\" {}({request}) -> {response};", snake_case(name));
+        }
+        lines += ");\n";
+    }
+    format!(
+        "/// Invokes a macro once for each service of the client API; see the [crate].\n\
+         #[macro_export]\nmacro_rules! for_each_service {{ ($each:ident) => {{\n{lines}}} }}\n"
     )
 }
 

@@ -70,7 +70,7 @@ Exit codes:
   2    usage
   3    no node answered
   4    nodes answer, the cluster cannot write
-  5    refused (stale fence, limit, a member that cannot be spared)
+  5    refused (credential, stale fence, limit, a member that cannot be spared)
   6    not healthy (degraded), but writes work
   7    outcome unknown
   8    bad data (corrupt, foreign cluster, copied directory)
@@ -117,6 +117,9 @@ codes! {
     NoNetwork "no-network" No,
     Usage "usage" Usage,
     BadConfig "bad-config" Usage,
+    BadCredential "bad-credential" Usage,
+    BadJoinLine "bad-join-line" Usage,
+    LoopbackOnly "loopback-only" Usage,
     BadRequest "bad-request" Usage,
     NotJson "not-json" Usage,
     NoClusterHere "no-cluster-here" Usage,
@@ -125,6 +128,9 @@ codes! {
     NoQuorum "no-quorum" CannotWrite,
     Overloaded "overloaded" CannotWrite,
     NotReady "not-ready" CannotWrite,
+    Unauthenticated "unauthenticated" Refused,
+    Forbidden "forbidden" Refused,
+    NotInvited "not-invited" Refused,
     StaleFence "stale-fence" Refused,
     LeaseLost "lease-lost" Refused,
     CreationLost "creation-lost" Refused,

@@ -64,8 +64,9 @@ impl ConfigFile {
     }
 }
 
-/// Reads a configuration file.
-pub(crate) fn load(path: &Path) -> Outcome<ConfigFile> {
+/// Reads a configuration file; without one, nothing is set.
+pub(crate) fn of(path: Option<&Path>) -> Outcome<ConfigFile> {
+    let Some(path) = path else { return Ok(ConfigFile::default()) };
     let text = std::fs::read_to_string(path).map_err(|error| {
         Failure::new(Code::BadConfig, format!("cannot read {}", path.display()))
             .cause(error.to_string())

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use holdfast_client::{Client, ClientConfig, Code as Status, Error};
+use holdfast_client::{Client, ClientConfig, Code as Status, Error, Members};
 
 use crate::args::CallArgs;
 use crate::codes::Code;
@@ -47,7 +47,7 @@ impl Connection {
 
     /// A client of these endpoints.
     pub(crate) fn to(endpoints: Vec<String>, namespace: &str, timeout: Duration) -> Self {
-        let client = Client::connect(ClientConfig {
+        let client = crate::credential::client(ClientConfig {
             namespace: namespace.to_owned(),
             call_timeout: timeout,
             session_idle: SESSION_IDLE.max(timeout * 2),
@@ -79,6 +79,14 @@ impl Connection {
             Ok(answer) => Ok(answer),
             Err(error) => Err(self.explain(&error).await),
         }
+    }
+
+    /// The endpoints to hand on in a credential file or a join line.
+    pub(crate) fn endpoints_of(&self, members: &Members) -> Vec<String> {
+        let recorded: Vec<String> =
+            members.members.iter().map(|member| member.client_endpoint.clone()).collect();
+        // A restored node records its address a moment after its start.
+        if recorded.contains(&String::new()) { self.endpoints.clone() } else { recorded }
     }
 
     /// Ends the session, if there is one.
@@ -159,6 +167,10 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
             .help("read the variable, and compare with the version that it has"),
         "SESSION_EXPIRED" | "UNKNOWN_SESSION" => Failure::new(Code::SessionExpired, message)
             .help("run the command again; it opens a new session"),
+        "TLS_REQUIRED" | "UNAUTHENTICATED" | "UNTRUSTED" => Failure::new(Code::Unauthenticated, message)
+            .help("check --credential or HOLDFAST_CREDENTIAL; an admin writes a new file with holdfast clients add"),
+        "FORBIDDEN" => Failure::new(Code::Forbidden, message)
+            .help("check --namespace, or use another credential; holdfast clients list shows their roles"),
         "FAULT" => Failure::new(Code::NodeFault, message)
             .help("that node has stopped or will; read its log, and ask another node"),
         _ => by_status(status, message),

@@ -1,7 +1,7 @@
 //! Where the cluster is, if nobody says so.
 //!
-//! In this order: `--endpoints`, the local cluster of `--name`, `HOLDFAST_ENDPOINTS`, the local
-//! cluster of `HOLDFAST_NAME` or else of the name `default` if there is one, 127.0.0.1:7480.
+//! In this order: `--endpoints`, the local cluster of `--name`, `HOLDFAST_ENDPOINTS`, the credential file,
+//! the local cluster of `HOLDFAST_NAME` or else of the name `default` if there is one, 127.0.0.1:7480.
 
 use std::env;
 use std::net::Ipv6Addr;
@@ -10,6 +10,7 @@ use holdfast_node::config::CLIENT_PORT;
 
 use crate::args::ClusterArgs;
 use crate::codes::Code;
+use crate::credential;
 use crate::errors::{Failure, Outcome};
 use crate::local::places::Places;
 use crate::local::state_file::LocalCluster;
@@ -31,12 +32,18 @@ pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
 
 /// The endpoints that somebody named, if somebody did.
 fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
+    if args.name.is_some() && args.endpoints.is_empty() {
+        return Ok(None);
+    }
+    let credential = credential::choose(args.credential.as_deref())?;
     if !args.endpoints.is_empty() {
         return checked(args.endpoints.clone(), "--endpoints").map(Some);
     }
     match variable("HOLDFAST_ENDPOINTS") {
-        Some(text) if args.name.is_none() => checked(vec![text], "HOLDFAST_ENDPOINTS").map(Some),
-        Some(_) | None => Ok(None),
+        Some(text) => checked(vec![text], "HOLDFAST_ENDPOINTS").map(Some),
+        None => credential
+            .map(|it| checked(it.file().endpoints.clone(), "the credential file"))
+            .transpose(),
     }
 }
 
@@ -146,20 +153,23 @@ mod tests {
 
     #[test]
     fn endpoints_are_listed_with_commas_or_blanks() {
-        let args =
-            ClusterArgs { endpoints: vec!["a:1 b:2".into(), "c:3,  d:4".into()], name: None };
+        let args = ClusterArgs {
+            endpoints: vec!["a:1 b:2".into(), "c:3,  d:4".into()],
+            ..ClusterArgs::default()
+        };
         assert_eq!(resolve(&args).unwrap(), ["a:1", "b:2", "c:3", "d:4"]);
-        let args = ClusterArgs { endpoints: vec!["::1:7480".into()], name: None };
+        let args = ClusterArgs { endpoints: vec!["::1:7480".into()], ..ClusterArgs::default() };
         assert_eq!(resolve(&args).unwrap_err().help.unwrap(), "write [::1]:7480");
-        let args = ClusterArgs { endpoints: vec![" ".into()], name: None };
+        let args = ClusterArgs { endpoints: vec![" ".into()], ..ClusterArgs::default() };
         assert_eq!(resolve(&args).unwrap_err().code, Code::Usage);
     }
 
     #[test]
     fn named_endpoints_come_first() {
-        let args = ClusterArgs { endpoints: vec!["a:1".into(), " b:2".into()], name: None };
+        let args =
+            ClusterArgs { endpoints: vec!["a:1".into(), " b:2".into()], ..ClusterArgs::default() };
         assert_eq!(resolve(&args).unwrap(), ["a:1", "b:2"]);
-        let args = ClusterArgs { endpoints: vec!["nonsense".into()], name: None };
+        let args = ClusterArgs { endpoints: vec!["nonsense".into()], ..ClusterArgs::default() };
         assert_eq!(resolve(&args).unwrap_err().code, Code::Usage);
     }
 }

@@ -1,7 +1,7 @@
 //! `holdfast`: the one binary, for people and scripts.
 //!
 //! `args` the command line · `codes` exit codes and error codes · `errors` and `output` what is
-//! printed · `runbook` what is known about each error · `endpoints`, `reach`, `connect` and `probe`
+//! printed · `runbook` what is known about each error · `endpoints`, `credential`, `reach`, `connect` and `probe`
 //! reaching a cluster · `status` the verdict over it · `commands` the nouns · `export_file` rows as a
 //! file · `value_file` values that people write down · `lines` and `encoding` text from elsewhere ·
 //! `serve`, `settings`, `addresses`, `config_file`, `home` and `memory` one node · `local` a cluster
@@ -19,6 +19,7 @@ mod codes;
 mod commands;
 mod config_file;
 mod connect;
+mod credential;
 mod demo;
 mod encoding;
 mod endpoints;
@@ -82,7 +83,8 @@ fn main() -> ExitCode {
 fn run(command: &Command, output: Output) -> Outcome<Exit> {
     match command {
         // A node brings a runtime of its own.
-        Command::Serve(args) => serve::run(args),
+        Command::Serve(args) => serve::run(args, output),
+        Command::Join(args) => commands::join::run(args),
         Command::Form(args) => commands::form::run(args, output),
         Command::Config(args) => commands::config::run(args, output),
         // Many clients in one process: all processors are theirs.
@@ -103,6 +105,8 @@ fn run(command: &Command, output: Output) -> Outcome<Exit> {
         | Command::Demo(_)
         | Command::Status(_)
         | Command::Members(_)
+        | Command::Clients(_)
+        | Command::Trust(_)
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Recover(_)
@@ -149,6 +153,8 @@ async fn run_async(command: &Command, output: Output) -> Outcome<Exit> {
         Command::Demo(args) => demo::run(args, output).await,
         Command::Status(args) => commands::status::run(args, output).await,
         Command::Members(args) => members::run(args, output).await,
+        Command::Clients(args) => commands::clients::run(args, output).await,
+        Command::Trust(args) => commands::trust::run(args, output).await,
         Command::Backup(args) => commands::backup::run(args, output).await,
         Command::Restore(args) => commands::restore::run(args, output).await,
         Command::Recover(args) => commands::recover::run(args, output).await,
@@ -163,6 +169,7 @@ async fn run_async(command: &Command, output: Output) -> Outcome<Exit> {
         Command::StandIn(args) => failover::stand_in(args).await,
         Command::Network(args) => local::network::process::run(args).await,
         Command::Serve(_)
+        | Command::Join(_)
         | Command::Form(_)
         | Command::Config(_)
         | Command::Bench(_)

@@ -109,6 +109,8 @@ impl Output {
             Format::Json => pretty(&failure.to_json()),
             Format::Jsonl => failure.to_json().to_string(),
         };
+        // Errors repeat what was typed, which may be a secret in the wrong place.
+        let text = holdfast_proto::secrets::redacted(&text);
         // Nobody is left to tell if stderr is closed.
         let _gone = writeln!(anstream::stderr(), "{text}");
     }

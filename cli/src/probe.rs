@@ -4,9 +4,10 @@
 //! else does. It is the base of `status`, and of every wait for a local cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use holdfast_client::{Client, ClientConfig};
+use holdfast_client::{Client, ClientConfig, Code, Error};
 use tokio::task::JoinSet;
 
 pub(crate) use holdfast_client::{Member, NodeStatus, Role};
@@ -24,6 +25,7 @@ pub(crate) struct Probe {
     client: Client,
     endpoints: Vec<String>,
     ask_again_after: Duration,
+    refusal: Arc<OnceLock<Error>>,
 }
 
 /// What came back from one endpoint: what the node knows, or why it said nothing.
@@ -38,9 +40,10 @@ impl Probe {
             ..ClientConfig::new(endpoints.iter().cloned())
         };
         Self {
-            client: Client::connect(config),
+            client: crate::credential::client(config),
             endpoints: endpoints.to_vec(),
             ask_again_after: ASK_AGAIN_AFTER,
+            refusal: Arc::default(),
         }
     }
 
@@ -49,10 +52,24 @@ impl Probe {
         Self { ask_again_after: ASK_AGAIN_EAGERLY, ..Self::new(endpoints) }
     }
 
+    /// The first refusal by a node that runs, but needs another credential.
+    pub(crate) fn refusal(&self) -> Option<&Error> {
+        self.refusal.get()
+    }
+
+    /// The client that asks, with its connections.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Asks one node.
     pub(crate) async fn node(&self, endpoint: &str) -> Seen {
         match tokio::time::timeout(NODE_WITHIN, self.client.cluster().status(endpoint)).await {
             Ok(Ok(status)) => Ok(status),
+            Ok(Err(error @ Error::Refused { code: Code::Unauthenticated, .. })) => {
+                self.refusal.get_or_init(|| error.clone());
+                Err(reason(&error))
+            }
             Ok(Err(error)) => Err(reason(&error)),
             Err(_) => Err(format!("no answer within {} ms", NODE_WITHIN.as_millis())),
         }
@@ -122,7 +139,7 @@ pub(crate) fn leader(seen: &[NodeStatus]) -> Option<&NodeStatus> {
 }
 
 /// The last thing that an endpoint met, in few words.
-fn reason(error: &holdfast_client::Error) -> String {
+fn reason(error: &Error) -> String {
     match error.cause().and_then(|cause| cause.attempts.last()) {
         Some(attempt) => attempt.message.clone(),
         None => error.to_string(),

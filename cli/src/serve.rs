@@ -10,8 +10,8 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_node::ServeError;
 use holdfast_node::config::{Config, LogFormat, Start};
+use holdfast_node::{Access, Protection, ServeError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -24,6 +24,7 @@ use crate::endpoints;
 use crate::errors::{Failure, Outcome};
 use crate::home;
 use crate::memory;
+use crate::output::Output;
 
 /// What is logged unless `HOLDFAST_LOG` says otherwise.
 const LOG_DEFAULT: &str = "warn,openraft=error,holdfast=info";
@@ -33,15 +34,29 @@ const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
 const DESCRIPTORS_FEW: u64 = 2048;
 
 /// Runs a node until it is told to stop.
-pub(crate) fn run(args: &ServeArgs) -> Outcome<Exit> {
+pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
+    let mut access = Access::default();
+    if args.secure {
+        access.protection = Protection::Secured;
+    } else if args.insecure_network {
+        access.protection = Protection::Insecure;
+    }
+    // Not after `holdfast form`: the output of a service goes to a log.
+    if args.form {
+        access.on_formed = Some(Box::new(move |admin, lines| {
+            crate::commands::invite::print_first(admin, lines, output)
+        }));
+    }
+    run_with(args, config_file::of(args.config.as_deref())?, access)
+}
+
+/// As [`run`], with the configuration file and the way into the cluster given.
+pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -> Outcome<Exit> {
     if args.own_session {
         // Fails only if we lead a session already, which is what we want.
         let _leads = rustix::process::setsid();
     }
-    let file = match &args.config {
-        Some(path) => config_file::load(path)?,
-        None => ConfigFile::default(),
-    };
+    access.new_admin = args.new_admin;
     let config = settle(args, file)?;
     start_log(config.log_format)?;
     if let Err(error) = memory::give_back() {
@@ -70,7 +85,9 @@ pub(crate) fn run(args: &ServeArgs) -> Outcome<Exit> {
         .map_err(|error| Failure::bug(format!("cannot start the runtime: {error}")))?;
     let served = runtime.block_on(async {
         let stop = stop_signal()?;
-        holdfast_node::serve(config, Box::pin(stop)).await.map_err(|error| failure(&error))
+        holdfast_node::serve_with(config, access, Box::pin(stop))
+            .await
+            .map_err(|error| failure(&error))
     });
     // Whatever still blocks a thread must not hold up a supervisor.
     runtime.shutdown_timeout(SHUTDOWN_WITHIN);
@@ -118,6 +135,10 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
         true => file.join.unwrap_or_default(),
         false => args.join.clone(),
     });
+    if join.iter().any(|endpoint| endpoint.contains("hfj1_")) {
+        return Err(Failure::new(Code::Usage, "--join takes endpoints, not a join line")
+            .help("run holdfast join hfj1_…"));
+    }
     config.start = match (args.form, join.is_empty()) {
         (true, _) => Start::Form,
         (false, false) => Start::Join(join),

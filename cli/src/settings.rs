@@ -196,7 +196,8 @@ mod tests {
     use crate::config_file::ConfigFile;
 
     /// Acts of the moment, and where the file itself is; they stay on the command line.
-    const NOT_IN_FILE: &[&str] = &["config", "form", "moved", "help", "output"];
+    const NOT_IN_FILE: &[&str] =
+        &["config", "form", "secure", "insecure_network", "new_admin", "moved", "help", "output"];
 
     #[test]
     fn every_flag_of_serve_is_a_setting_or_an_act() {

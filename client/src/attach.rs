@@ -32,7 +32,7 @@ use tonic::Streaming;
 
 use crate::boottime::BootTime;
 use crate::endpoint::Endpoint;
-use crate::error::{Answer, is_transport_error};
+use crate::error::{Answer, spoils_connection};
 use crate::lease::{Held, Span, pause};
 use crate::life::counted;
 use crate::rpc;
@@ -141,7 +141,7 @@ impl Attachment {
             endpoint.mark_bad();
             return Ended::Broken;
         };
-        if is_transport_error(&status) {
+        if spoils_connection(&status) {
             endpoint.forget(&connection);
         }
         tracing::debug!(lease = self.held.lease.id, %status, "no longer attached");

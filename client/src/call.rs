@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use crate::deadline::Deadline;
 use crate::endpoint::Endpoint;
 use crate::error::{
-    Answer, Attempt, Cause, Error, Header, Reach, Refusal, SILENCE, is_transport_error,
+    Answer, Attempt, Cause, Error, Header, Reach, Refusal, SILENCE, spoils_connection,
 };
 use crate::home::ClusterId;
 use crate::pool::Pool;
@@ -140,7 +140,7 @@ pub(crate) async fn run_again<C: Call>(
                 }
                 None if flights.is_empty() && !progress.has_reached_a_node() => {
                     let remaining = deadline.remaining_to_reach();
-                    if remaining.is_zero() {
+                    if remaining.is_zero() || progress.trusts_nobody() {
                         return Err(progress.give_up());
                     }
                     pause = Some(round.pause().min(remaining));
@@ -224,7 +224,7 @@ async fn transmit<C: Call>(
     {
         Ok(response) => Ok(response),
         Err(status) => {
-            if is_transport_error(&status) {
+            if spoils_connection(&status) {
                 endpoint.forget(&connection);
             }
             Err(Answer::from_status(&status))
@@ -282,6 +282,12 @@ impl<'a, R: Headed> Progress<'a, R> {
 
     fn has_reached_a_node(&self) -> bool {
         self.answered.is_some() || self.attempts.values().any(|attempt| attempt.reason.is_some())
+    }
+
+    /// Whether every endpoint has shown that the credential is not for it, so that waiting cannot help.
+    fn trusts_nobody(&self) -> bool {
+        let is_untrusted = |address: &Arc<str>| self.pool.at(address).is_untrusted();
+        self.undecided() == 0 && !self.attempts.is_empty() && self.attempts.keys().all(is_untrusted)
     }
 
     /// After a refusal the copies in the air come first.
@@ -433,6 +439,17 @@ impl<'a, R: Headed> Progress<'a, R> {
 
     /// The result of a call whose deadline has passed.
     fn give_up(&mut self) -> Error {
+        if self.trusts_nobody()
+            && let Some(Attempt { endpoint, message, .. }) = self.attempts.values().next()
+        {
+            return Error::Refused {
+                reason: "UNTRUSTED".to_owned(),
+                code: tonic::Code::Unauthenticated,
+                message: format!("the credential is not for {endpoint}: {message}"),
+                fields: BTreeMap::new(),
+                header: None,
+            };
+        }
         if self.kind == Kind::Read {
             let cause = self.cause("got no answer");
             return Error::Unavailable { cause, header: self.header.take() };

@@ -10,6 +10,7 @@ use crate::call::{self, Kind, Run};
 use crate::change_sources::ChangeSources;
 use crate::cluster::Cluster;
 use crate::config::ClientConfig;
+use crate::credential::Credential;
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::home::ClusterId;
@@ -21,6 +22,7 @@ use crate::rpc::{Call, Write};
 use crate::session::{Session, Sessions};
 use crate::state::State;
 use crate::stm::{Queue, Store};
+use crate::trust::Trust;
 use crate::watch::{Watch, WatchOptions};
 
 /// A client of one cluster. Clones share connections and session; cloning is cheap.
@@ -58,10 +60,25 @@ impl Client {
     /// address, is reported by the first call.
     #[must_use]
     pub fn connect(config: ClientConfig) -> Client {
+        Client::connect_with(config, None)
+    }
+
+    /// As [`Client::connect`]. With a credential, the client uses TLS and never plain text.
+    ///
+    /// ```no_run
+    /// use holdfast_client::{Client, ClientConfig, Credential};
+    ///
+    /// let credential = Credential::read("ci.credential")?;
+    /// let config = ClientConfig::new(&credential.file().endpoints);
+    /// let client = Client::connect_with(config, Some(credential));
+    /// # std::io::Result::Ok(())
+    /// ```
+    #[must_use]
+    pub fn connect_with(config: ClientConfig, credential: Option<Credential>) -> Client {
         let namespace = Arc::from(config.namespace.as_str());
         let call_timeout = config.call_timeout;
         let sessions = Sessions::new(config.session_idle);
-        let pool = Arc::new(Pool::new(Arc::new(config)));
+        let pool = Arc::new(Pool::new(Arc::new(config), credential));
         let shared = Arc::new(Shared { pool, sessions, queue: Arc::default() });
         Client { shared, namespace, call_timeout, reads_locally: false }
     }
@@ -139,6 +156,12 @@ impl Client {
     #[must_use]
     pub fn backups(&self) -> Backups {
         Backups { client: self.clone() }
+    }
+
+    /// Credentials and invitations.
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        Trust { client: self.clone() }
     }
 
     /// Locks and their holders.

@@ -4,16 +4,17 @@
 //! was never sent. Everybody who needs the connection waits for the same attempt. A connection that
 //! broke is forgotten, and the next call makes a new one.
 
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use holdfast_proto::tls::Untrusted;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 
 use crate::config::ClientConfig;
+use crate::credential::{Bearer, Channel, Credential};
 use crate::error::deepest_cause;
 use crate::home::ClusterId;
 use crate::pipeline::Pipeline;
@@ -30,7 +31,7 @@ const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 /// A step towards a connection, shared by all who wait for it.
-type Connecting = Shared<BoxFuture<'static, Result<Connection, Arc<str>>>>;
+type Connecting = Shared<BoxFuture<'static, Result<Connection, Arc<io::Error>>>>;
 
 /// An open channel, and which of this endpoint's channels it is.
 #[derive(Clone)]
@@ -45,6 +46,7 @@ pub(crate) struct Endpoint {
     /// Told by a node rather than configured.
     is_learned: bool,
     connect_timeout: Duration,
+    credential: Option<Credential>,
     /// How to connect, or why that cannot be.
     target: Result<tonic::transport::Endpoint, String>,
     // A std lock: held for a few moves, never across an await.
@@ -55,6 +57,8 @@ struct State {
     slot: Slot,
     generation: u64,
     failures: u32,
+    /// Whether the last handshake showed a node that the credential is not for.
+    is_untrusted: bool,
     avoid_until: Option<Instant>,
     /// The cluster that answered here last.
     cluster: Option<ClusterId>,
@@ -69,11 +73,17 @@ enum Slot {
 }
 
 impl Endpoint {
-    pub(crate) fn new(address: Arc<str>, is_learned: bool, config: &ClientConfig) -> Endpoint {
+    pub(crate) fn new(
+        address: Arc<str>,
+        is_learned: bool,
+        config: &ClientConfig,
+        credential: Option<Credential>,
+    ) -> Endpoint {
         let state = State {
             slot: Slot::Idle,
             generation: 0,
             failures: 0,
+            is_untrusted: false,
             avoid_until: None,
             cluster: None,
             home: None,
@@ -82,6 +92,7 @@ impl Endpoint {
             target: target(&address, config),
             address,
             is_learned,
+            credential,
             connect_timeout: config.connect_timeout,
             state: Mutex::new(state),
         }
@@ -109,10 +120,7 @@ impl Endpoint {
                 Slot::Connecting(connecting) => connecting.clone(),
                 Slot::Idle => {
                     state.generation += 1;
-                    let generation = state.generation;
-                    let connecting =
-                        connect(self.target.clone(), self.connect_timeout, generation).boxed();
-                    let connecting = connecting.shared();
+                    let connecting = self.connect(state.generation);
                     state.slot = Slot::Connecting(connecting.clone());
                     connecting
                 }
@@ -123,12 +131,39 @@ impl Endpoint {
         let is_mine =
             matches!(&state.slot, Slot::Connecting(present) if present.ptr_eq(&connecting));
         if is_mine {
+            state.is_untrusted = result.as_ref().is_err_and(|error| Untrusted::caused(error));
             state.slot = match &result {
                 Ok(connection) => Slot::Connected(connection.clone()),
                 Err(_) => Slot::Idle,
             };
         }
-        result
+        result.map_err(|error| deepest_cause(&*error).into())
+    }
+
+    fn connect(&self, generation: u64) -> Connecting {
+        let (address, target) = (self.address.clone(), self.target.clone());
+        let (credential, timeout) = (self.credential.clone(), self.connect_timeout);
+        let channel = async move {
+            let target = target.map_err(io::Error::other)?;
+            match credential {
+                Some(credential) => credential.connect(&address, &target).await,
+                None => Ok(Channel::new(
+                    target.connect().await.map_err(io::Error::other)?,
+                    Bearer::default(),
+                )),
+            }
+        };
+        let connection = async move {
+            // The channel's own time-out covers the TCP connection only, not name resolution before it.
+            let late = |_| io::Error::other(format!("no connection within {timeout:?}"));
+            let channel = tokio::time::timeout(timeout, channel).await.map_err(late)??;
+            Ok(Connection { pipeline: Pipeline::new(channel.clone()), channel, generation })
+        };
+        connection.boxed().shared()
+    }
+
+    pub(crate) fn is_untrusted(&self) -> bool {
+        self.lock().is_untrusted
     }
 
     /// Forgets a connection that broke, unless it has been replaced already.
@@ -214,20 +249,4 @@ fn target(address: &str, config: &ClientConfig) -> Result<tonic::transport::Endp
         .http2_keep_alive_interval(config.keepalive_interval)
         .keep_alive_timeout(config.keepalive_timeout)
         .keep_alive_while_idle(true))
-}
-
-async fn connect(
-    target: Result<tonic::transport::Endpoint, String>,
-    timeout: Duration,
-    generation: u64,
-) -> Result<Connection, Arc<str>> {
-    let target = target?;
-    // The channel's own time-out covers the TCP connection only, not name resolution before it.
-    match tokio::time::timeout(timeout, target.connect()).await {
-        Ok(Ok(channel)) => {
-            Ok(Connection { pipeline: Pipeline::new(channel.clone()), channel, generation })
-        }
-        Ok(Err(error)) => Err(Arc::from(deepest_cause(&error))),
-        Err(_) => Err(Arc::from(format!("no connection within {timeout:?}"))),
-    }
 }

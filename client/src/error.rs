@@ -396,9 +396,12 @@ fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     }
 }
 
-/// Whether a status was made on this side because the connection failed, rather than received.
-pub(crate) fn is_transport_error(status: &Status) -> bool {
-    has_source::<tonic::transport::Error>(status) && !has_source::<tonic::TimeoutExpired>(status)
+/// Whether a call needs a new connection: this one has failed, or was made with a credential file that may have
+/// been replaced since.
+pub(crate) fn spoils_connection(status: &Status) -> bool {
+    status.code() == Code::Unauthenticated
+        || (has_source::<tonic::transport::Error>(status)
+            && !has_source::<tonic::TimeoutExpired>(status))
 }
 
 /// tonic wraps in `ConnectError` only what happens before a connection exists, so the request that

@@ -18,6 +18,8 @@
 //! applied at most once, even if it was sent several times. A master owns change sources while its *lease*
 //! is live; [`LeaseHolder`] keeps a lease alive and reports its loss in time.
 //!
+//! A secured cluster needs a [`Credential`]; see [`Client::connect_with`].
+//!
 //! # Another cluster at the same addresses
 //! A client belongs to the cluster that answered first. When a new cluster has replaced that one, the
 //! client switches to it with a new session. Ids, leases and revisions of the old cluster are then refused
@@ -42,7 +44,7 @@
 //! variables · [`persistence`] stores of objects · `rpc` the wire calls as types · `grouped` numbers in
 //! messages.
 //!
-//! Not included: encoding of values (the cluster stores bytes), and TLS.
+//! Not included: encoding of values (the cluster stores bytes).
 
 mod attach;
 mod backups;
@@ -52,6 +54,7 @@ mod change_sources;
 mod client;
 mod cluster;
 mod config;
+mod credential;
 mod deadline;
 mod endpoint;
 mod error;
@@ -75,6 +78,7 @@ mod state;
 pub mod stm;
 mod stream;
 mod transfer;
+mod trust;
 mod unity;
 mod watch;
 
@@ -84,6 +88,7 @@ pub use change_sources::{Awaited, ChangeSource, ChangeSources, Claimant, Claimed
 pub use client::Client;
 pub use cluster::{Cluster, JoinRequest, Joined, Member, Members, NodeStatus, Role};
 pub use config::ClientConfig;
+pub use credential::Credential;
 pub use error::{Applied, Attempt, Cause, Error, Header};
 pub use exclusive::{Creator, ExclusiveError, ExclusiveOptions};
 pub use instance::{Instance, InstanceError, Origin};
@@ -96,4 +101,5 @@ pub use masters::{HeldBy, Lease, Master, Masters, OpenedLease, Renewal};
 pub use state::{Created, Object, Page, State, StateItem, Value, Written};
 pub use tonic::Code;
 pub use transfer::{Export, Row};
+pub use trust::Trust;
 pub use watch::{Change, Event, Watch, WatchFilter, WatchOptions};

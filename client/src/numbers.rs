@@ -213,6 +213,14 @@ numbered! {
     TakeBackupRequest {}
     NoteBackupRequest {}
     GetLastBackupRequest {}
+    GetSecurityRequest {}
+    ListTrustRequest {}
+    AddCredentialRequest {}
+    RemoveCredentialRequest {}
+    InviteRequest {}
+    RevokeInvitationRequest {}
+    SecureRequest {}
+    RenewTrustRequest {}
     OpenSessionRequest {}
     StatusRequest {}
     ListMembersRequest {}
@@ -274,6 +282,14 @@ numbered! {
     TakeBackupResponse {}
     NoteBackupResponse {}
     GetLastBackupResponse {}
+    GetSecurityResponse {}
+    ListTrustResponse {}
+    AddCredentialResponse {}
+    RemoveCredentialResponse {}
+    InviteResponse {}
+    RevokeInvitationResponse {}
+    SecureResponse {}
+    RenewTrustResponse {}
     OpenSessionResponse {}
     KeepSessionResponse {}
     CloseSessionResponse {}

@@ -23,9 +23,9 @@ use std::time::Duration;
 use futures::Stream;
 use holdfast_proto::v1 as proto;
 use tokio::sync::{mpsc, oneshot};
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::credential::Channel;
 use crate::home::ClusterId;
 use crate::rpc;
 

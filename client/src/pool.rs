@@ -11,6 +11,7 @@ use std::time::Duration;
 use holdfast_proto::v1 as proto;
 
 use crate::config::ClientConfig;
+use crate::credential::Credential;
 use crate::endpoint::Endpoint;
 use crate::error::{Answer, Error, Header};
 use crate::home::{ClusterId, Heard, Home, other_cluster};
@@ -31,6 +32,7 @@ pub(crate) struct Pool {
 
 #[derive(Debug)]
 struct Known {
+    credential: Option<Credential>,
     endpoints: Vec<Arc<Endpoint>>,
     /// Where the leader of `leader_term` is reached.
     leader: Option<Arc<str>>,
@@ -41,8 +43,9 @@ struct Known {
 }
 
 impl Pool {
-    pub(crate) fn new(config: Arc<ClientConfig>) -> Pool {
+    pub(crate) fn new(config: Arc<ClientConfig>, credential: Option<Credential>) -> Pool {
         let mut known = Known {
+            credential,
             endpoints: Vec::new(),
             leader: None,
             leader_term: 0,
@@ -57,6 +60,10 @@ impl Pool {
 
     pub(crate) fn config(&self) -> &Arc<ClientConfig> {
         &self.config
+    }
+
+    pub(crate) fn credential(&self) -> Option<Credential> {
+        self.lock().credential.clone()
     }
 
     /// All endpoints, the one to ask first in front: the leader, then who last carried out a call, then the
@@ -85,7 +92,9 @@ impl Pool {
     /// The endpoint of this address, known or not.
     pub(crate) fn at(&self, address: &str) -> Arc<Endpoint> {
         let present = self.lock().endpoints.iter().find(|e| &**e.address() == address).cloned();
-        present.unwrap_or_else(|| Arc::new(Endpoint::new(address.into(), true, &self.config)))
+        present.unwrap_or_else(|| {
+            Arc::new(Endpoint::new(address.into(), true, &self.config, self.credential()))
+        })
     }
 
     /// Addresses of all endpoints, as configured and learned.
@@ -247,7 +256,7 @@ impl Known {
             }
         }
         let address: Arc<str> = Arc::from(address);
-        let endpoint = Endpoint::new(address.clone(), is_learned, config);
+        let endpoint = Endpoint::new(address.clone(), is_learned, config, self.credential.clone());
         self.endpoints.push(Arc::new(endpoint));
         address
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use crate::credential::Channel;
 use crate::endpoint::Connection;
 use crate::home::ClusterId;
 use crate::numbers::Numbered;

@@ -398,7 +398,7 @@ mod tests {
     // G4: a write ends before its session could.
     #[tokio::test]
     async fn old_session_is_not_used_for_a_new_write() {
-        let pool = Arc::new(Pool::new(Arc::new(ClientConfig::new(Vec::<String>::new()))));
+        let pool = Arc::new(Pool::new(Arc::new(ClientConfig::new(Vec::<String>::new())), None));
         let sessions = Sessions::new(600 * SECOND);
         let began = BootTime::now();
         let session = Arc::new(Session::new(7, None, 600 * SECOND, began));

@@ -21,7 +21,7 @@ use tonic::Streaming;
 
 use crate::client::Client;
 use crate::endpoint::Endpoint;
-use crate::error::{Answer, Attempt, Cause, Error, Header, Refusal, is_transport_error};
+use crate::error::{Answer, Attempt, Cause, Error, Header, Refusal, spoils_connection};
 use crate::home::ClusterId;
 use crate::pool::Pool;
 use crate::rpc;
@@ -396,7 +396,7 @@ impl Watch {
         let silent = Err(tonic::Status::deadline_exceeded("no answer"));
         let opened = tokio::time::timeout(SILENCE_MAX, opened).await.unwrap_or(silent);
         let (responses, first) = opened.map_err(|status| {
-            if is_transport_error(&status) {
+            if spoils_connection(&status) {
                 endpoint.forget(&connection);
             }
             pool.hear(endpoint, Answer::from_status(&status))

@@ -1,5 +1,7 @@
 //! A cluster of real nodes on loopback.
 
+mod secured;
+
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -10,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{Client, ClientConfig, NodeStatus, Role};
+use holdfast_client::{Client, ClientConfig, Credential, NodeStatus, Role};
 use holdfast_network::{Network, Route, Rules, host_of};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -49,6 +51,8 @@ pub struct Options {
     /// The nodes reach each other through a [`Network`] that cuts and slows on command: see
     /// [`Cluster::network`], [`Cluster::partition`] and [`Cluster::heal`].
     pub network: bool,
+    /// The cluster is secured, and its clients are admins.
+    pub secured: bool,
 }
 
 /// Nodes that belong together. Index 0 is the node with id 1, and so on. All methods take `&self`,
@@ -57,7 +61,8 @@ pub struct Options {
 pub struct Cluster {
     options: Options,
     nodes: RwLock<Vec<Arc<Node>>>,
-    probe: Client,
+    /// The credential of its clients, and the client that asks nodes for their status.
+    access: Mutex<(Option<Credential>, Client)>,
     network: Option<Network>,
     dir: Option<TempDir>,
     finished: AtomicBool,
@@ -105,35 +110,42 @@ impl Cluster {
 
     fn prepare(options: Options) -> anyhow::Result<Cluster> {
         let dir = tempfile::Builder::new().prefix("holdfast-test-").tempdir()?;
-        let mut config = ClientConfig::new(Vec::<String>::new());
-        config.call_timeout = STATUS_MAX;
-        let probe = Client::connect(config);
+        let access = Mutex::new(secured::access(None));
         let nodes = RwLock::new(Vec::new());
         let network = options.network.then(Network::start).transpose()?;
         let finished = AtomicBool::new(false);
-        Ok(Cluster { options, nodes, probe, network, dir: Some(dir), finished })
+        Ok(Cluster { options, nodes, access, network, dir: Some(dir), finished })
     }
 
     async fn bring_up(&self, size: usize) -> anyhow::Result<()> {
         ensure!(size > 0, "a cluster has at least one node");
         self.add(&[])?;
         self.form()?;
-        self.start_node(0)?;
+        match self.options.secured {
+            true => self.start_secured().await?,
+            false => self.start_node(0)?,
+        }
         self.wait("the first node leads", || self.leader_now()).await?;
         for _ in 1..size {
-            let index = self.add(&["--join".to_owned(), self.endpoint(0)])?;
-            self.start_node(index)?;
+            self.join_at(self.endpoint(0))?;
         }
         self.settled().await
     }
 
-    /// Adds one more node by `--join`, starts it, and returns its index without waiting for
+    /// Adds one more node, starts it, and returns its index without waiting for
     /// anything; see [`Cluster::settled`]. With given data directories there must be one for it.
     ///
     /// # Errors
     /// If it cannot be started.
     pub fn join(&self) -> anyhow::Result<usize> {
-        let index = self.add(&["--join".to_owned(), self.endpoints().join(",")])?;
+        self.join_at(self.endpoints().join(","))
+    }
+
+    fn join_at(&self, endpoints: String) -> anyhow::Result<usize> {
+        if self.credential().is_some() {
+            return self.join_with(&self.invite(&[])?);
+        }
+        let index = self.add(&["--join".to_owned(), endpoints])?;
         self.start_node(index)?;
         Ok(index)
     }
@@ -253,7 +265,7 @@ impl Cluster {
     pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
         let mut config = ClientConfig::new(self.endpoints());
         change(&mut config);
-        Client::connect(config)
+        Client::connect_with(config, self.credential())
     }
 
     /// A new client that begins with node `index` and knows the others too. With
@@ -281,7 +293,7 @@ impl Cluster {
     /// If it does not answer.
     pub async fn status(&self, index: usize) -> anyhow::Result<NodeStatus> {
         let endpoint = self.endpoint(index);
-        let asked = self.probe.cluster();
+        let asked = self.access().1.cluster();
         asked.status(&endpoint).await.with_context(|| format!("status of n{}", index + 1))
     }
 

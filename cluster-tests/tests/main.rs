@@ -58,4 +58,5 @@ mod stm_cli;
 mod stored_objects;
 mod sync_count;
 mod transactions;
+mod trust;
 mod watch;

@@ -102,7 +102,7 @@ mod tests {
             let stamped_ms = *ticks(lasts_ms, true).last().expect("there are some");
             assert!((lasts_ms - stamped_ms) * 9 <= lasts_ms, "{stamped_ms} of {lasts_ms} ms");
         }
-        assert_eq!(ticks(49, true), []);
+        assert!(ticks(49, true).is_empty());
         assert_eq!(ticks(50, true), [50]);
     }
 

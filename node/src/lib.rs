@@ -19,6 +19,8 @@ mod admission;
 mod alarm;
 mod assemble;
 #[cfg(not(feature = "sim"))]
+mod audit;
+#[cfg(not(feature = "sim"))]
 pub mod backup;
 pub mod config;
 mod digests;
@@ -46,6 +48,8 @@ mod readiness;
 pub mod rescue;
 mod runtime;
 #[cfg(not(feature = "sim"))]
+mod security;
+#[cfg(not(feature = "sim"))]
 mod serve;
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -58,6 +62,8 @@ mod watch;
 mod whereabouts;
 
 #[cfg(not(feature = "sim"))]
-pub use serve::{Boxed, Formed, ServeError, form, serve};
+pub use security::certificates::new_authority;
+#[cfg(not(feature = "sim"))]
+pub use serve::{Access, Boxed, Formed, Protection, ServeError, form, own_ip, serve, serve_with};
 #[cfg(feature = "sim")]
 use sim::store;

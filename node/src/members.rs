@@ -4,6 +4,8 @@
 //! safely, by whoever leads. A change that would leave the voters that answer without a majority
 //! is refused.
 
+mod keys;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +55,10 @@ pub(crate) enum Refused {
     NotThere(String),
     #[error("the node at {0} runs a release that is too old for this cluster")]
     OldRelease(String),
+    #[error("the key of the joining node is not invited, or belongs to another data directory")]
+    NotInvited,
+    #[error("n{0} does not answer; start or remove it, because every member must tell its key")]
+    Away(u64),
     #[error("{0}")]
     Failed(String),
 }
@@ -83,6 +89,7 @@ impl Node {
         self.must_lead()?;
         let members = self.peers.roster().members();
         let same = members.iter().find(|(_, m)| m.incarnation == joiner.member.incarnation);
+        self.must_be_invited(&joiner.member, same.map(|(_, member)| member))?;
         let node_id = match (joiner.node_id, same) {
             (Some(asked), Some((id, _))) if asked != *id => {
                 return Err(Refused::OtherIncarnation {
@@ -115,6 +122,7 @@ impl Node {
         let mut member = joiner.member;
         if let Some(old) = members.get(&node_id) {
             member.removed.clone_from(&old.removed);
+            member.key.clone_from(&old.key);
         } else {
             must_be_free(&members, &member.peer_endpoint)?;
             self.must_be_there(&member, deadline).await?;
@@ -158,6 +166,7 @@ impl Node {
         if voters.contains(&node_id) {
             self.must_keep_quorum(&voters, node_id)?;
         }
+        self.dismiss(leaving, deadline).await?;
         // What is marked with the one that leaves has to stay with another one.
         let marks: BTreeSet<u64> = leaving.removed.iter().copied().chain([node_id]).collect();
         let others = || members.iter().filter(|(id, _)| **id != node_id);
@@ -234,7 +243,9 @@ impl Node {
         let endpoint = member.peer_endpoint.clone();
         let deadline = deadline.min(runtime::now() + DIAL_BACK_MAX);
         let hello = self.peers.ask_who(&endpoint, deadline).await.map_err(Refused::NotThere)?;
-        if hello.incarnation != member.incarnation {
+        if hello.incarnation != member.incarnation
+            || !(member.key.is_empty() || hello.key == member.key)
+        {
             let found = match hello.node_id {
                 0 => "a node that belongs to no cluster".to_owned(),
                 id if hello.cluster_id == self.peers.own().cluster_id => format!("n{id}"),

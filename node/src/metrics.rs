@@ -315,6 +315,12 @@ impl Now {
             &Unit::Seconds,
             [([], Duration::from_millis(backup_ms).as_secs_f64())],
         )?;
+        let is_insecure = self.0.peers.security().in_effect() == crate::store::Network::Insecure;
+        page.gauge(
+            "insecure_network",
+            "1 if this node speaks plain text beyond loopback",
+            u64::from(is_insecure),
+        )?;
         page.gauge("sessions", "Open client sessions", sessions)?;
         page.gauge("leases", "Live leases of masters", leases)?;
         page.gauge("changesources", "Change sources", counts.total)?;

@@ -14,6 +14,17 @@
 //!
 //! The first word is `piped` or `single` for a unary call, `parts` for one answer in several messages, and
 //! `stream` for any other stream. `context` marks a write in a session.
+//!
+//! [`for_each_service!`] lists the same calls by service, with the types of the server's trait:
+//!
+//! ```text
+//! watch_server::Watch "Watch" watch(WatchRequest) -> Self::WatchStream, WatchStream;
+//! ```
+//!
+//! [`secrets`] and [`tls`] hold what both ends of a secured connection must agree on.
+
+pub mod secrets;
+pub mod tls;
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 

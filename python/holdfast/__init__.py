@@ -8,6 +8,7 @@ from __future__ import annotations
 from holdfast import _old_name
 from holdfast.client import Client
 from holdfast.errors import (
+    AccessDenied,
     AlreadyClaimed,
     Applied,
     Attempt,
@@ -33,6 +34,7 @@ from holdfast.errors import (
 )
 
 __all__ = [
+    "AccessDenied",
     "AlreadyClaimed",
     "Applied",
     "Attempt",

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
 from holdfast import lease, locks, watch
 from holdfast._engine.context import Context
+from holdfast._engine.credential import hide_tokens, path_of
 from holdfast._engine.engine import Engine
 
 if TYPE_CHECKING:
@@ -137,12 +138,15 @@ class WatchFacade(Facade[watch.Watch]):
 class ClientFacade:
     """A client, whatever its flavour.
 
-    Connects with the first call. The constructor does not fail: an invalid address is reported by
-    the first call.
+    Connects with the first call. The constructor does not fail: an invalid address or credential
+    file is reported by the first call.
 
     Args:
         endpoints: initial nodes, as ``"host:port,host:port"`` or a sequence. None: those in
-            ``HOLDFAST_ENDPOINTS``, else ``127.0.0.1:7480``. One reachable node is enough.
+            ``HOLDFAST_ENDPOINTS``, else those in the credential file, else ``127.0.0.1:7480``. One
+            reachable node is enough.
+        credential: the path of the credential file for a secured cluster, which is read for each
+            new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
             ``default``.
         deadline: the time-out of a call in seconds, including retries, elections and queueing.
@@ -157,12 +161,15 @@ class ClientFacade:
         self,
         endpoints: str | Sequence[str] | None = None,
         *,
+        credential: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
         deadline: float = 10.0,
         session_idle: float = 600.0,
     ) -> None:
         self.namespace = namespace or os.environ.get("HOLDFAST_NAMESPACE") or "default"
-        self.engine = Engine(endpoints_of(endpoints), deadline=deadline, session_idle=session_idle)
+        path = path_of(credential)
+        initial = endpoints_of(endpoints, DEFAULT_ENDPOINT if path is None else "")
+        self.engine = Engine(initial, deadline=deadline, session_idle=session_idle, credential=path)
         self.context = Context(self.engine, self.namespace)
 
     def in_namespace(self: Self, namespace: str) -> Self:
@@ -174,10 +181,10 @@ class ClientFacade:
         return other
 
 
-def endpoints_of(endpoints: str | Sequence[str] | None) -> list[str]:
+def endpoints_of(endpoints: str | Sequence[str] | None, default: str) -> list[str]:
     """The initial endpoints; see :class:`ClientFacade`."""
     if endpoints is None:
-        endpoints = os.environ.get("HOLDFAST_ENDPOINTS", "").strip() or DEFAULT_ENDPOINT
+        endpoints = os.environ.get("HOLDFAST_ENDPOINTS", "").strip() or default
     if isinstance(endpoints, str):
         endpoints = endpoints.split(",")
-    return [endpoint.strip() for endpoint in endpoints if endpoint.strip()]
+    return [hide_tokens(endpoint.strip()) for endpoint in endpoints if endpoint.strip()]

@@ -274,12 +274,15 @@ class Client(ClientFacade):
     """A client of one cluster, for programs that block.
 
     Threads can share a client. A forked child process opens its own connections and session.
-    Connects with the first call. The constructor does not fail: an invalid address is reported by
-    the first call.
+    Connects with the first call. The constructor does not fail: an invalid address or credential
+    file is reported by the first call.
 
     Args:
         endpoints: initial nodes, as ``"host:port,host:port"`` or a sequence. None: those in
-            ``HOLDFAST_ENDPOINTS``, else ``127.0.0.1:7480``. One reachable node is enough.
+            ``HOLDFAST_ENDPOINTS``, else those in the credential file, else ``127.0.0.1:7480``. One
+            reachable node is enough.
+        credential: the path of the credential file for a secured cluster, which is read for each
+            new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
             ``default``.
         deadline: the time-out of a call in seconds, including retries, elections and queueing.

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from holdfast._wire.common_pb2 import ResponseHeader
 
 __all__ = [
+    "AccessDenied",
     "AlreadyClaimed",
     "Applied",
     "Attempt",
@@ -220,6 +221,19 @@ class Refused(HoldfastError):
         return self.message
 
 
+class AccessDenied(Refused):
+    """The client and the cluster do not accept each other, or the call is not allowed.
+
+    The same client works again when its credential file is right. ``reason`` is one of:
+
+    - ``BAD_CREDENTIAL``: the file is missing or malformed;
+    - ``UNTRUSTED``: the nodes have another CA than the file, or are not secured;
+    - ``TLS_REQUIRED``: the cluster is secured, and the client has no credential;
+    - ``UNAUTHENTICATED``: the cluster does not know the credential, or has removed it;
+    - ``FORBIDDEN``: the credential does not allow this call, namespace, lease or upload.
+    """
+
+
 class NotFound(Refused):
     """The object, master, change source, upload or member does not exist."""
 
@@ -332,6 +346,9 @@ _BY_REASON: dict[str, type[Refused]] = {
     "COMPACTED": Compacted,
     "LEASE_LOST": LeaseLost,
     "OTHER_CLUSTER": OtherCluster,
+    "TLS_REQUIRED": AccessDenied,
+    "UNAUTHENTICATED": AccessDenied,
+    "FORBIDDEN": AccessDenied,
 }
 _BY_CODE: dict[int, type[Refused]] = {
     3: BadRequest,  # INVALID_ARGUMENT

@@ -341,6 +341,7 @@ class Watch:
         while True:
             refused: Answer | None = None
             others_may_answer = False
+            denials = {}
             for endpoint in self._in_order():
                 if pool.is_astray(self._context.cluster):
                     raise _replaced(f"cluster {self._context.cluster}", pool.cluster)
@@ -348,6 +349,7 @@ class Watch:
                 if said is None:
                     return
                 attempts[endpoint.address] = Attempt(endpoint.address, said.reason, said.message)
+                denials[endpoint.address] = said.denial
                 if said.fate == Fate.REFUSED:
                     if said.reason not in _ABOUT_NODE:
                         raise said.error()
@@ -355,6 +357,7 @@ class Watch:
                 others_may_answer |= said.fate == Fate.ELSEWHERE
                 if deadline.has_passed():
                     raise _unavailable(attempts)
+            answer.raise_if_all_denied(denials)
             # A node that refuses for its lack of memory, when all others have been asked.
             if refused is not None and not others_may_answer:
                 raise refused.error()
@@ -384,7 +387,7 @@ class Watch:
             return Answer(Fate.UNKNOWN, answer.SILENCE)
         except ConnectError as error:
             endpoint.mark_bad()
-            return Answer(Fate.NOT_SENT, str(error))
+            return Answer(Fate.NOT_SENT, str(error), denial=error.denial)
         except ForeignClusterError as error:
             endpoint.mark_bad()
             return Answer(Fate.UNKNOWN, str(error), answer.FOREIGN)

@@ -12,7 +12,9 @@ mod nouns;
 mod object;
 mod rescue;
 mod serve;
+mod trust;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Parser, Subcommand};
@@ -36,6 +38,9 @@ pub(crate) use nouns::{
 pub(crate) use object::{AboutArgs, Entry as MetadataEntry, ObjectArgs, ObjectVerb};
 pub(crate) use rescue::{BackupArgs, RecoverArgs, RestoreArgs};
 pub(crate) use serve::{ConfigArgs, ConfigVerb, FormArgs, ServeArgs};
+pub(crate) use trust::{
+    ClientsArgs, ClientsVerb, JoinArgs, NewClient, RoleName, TrustArgs, TrustVerb,
+};
 
 /// How long a command tries if it is not told.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,12 +77,18 @@ pub(crate) enum Command {
     Form(FormArgs),
     /// Run one node in the foreground
     Serve(ServeArgs),
+    /// Join a secured cluster and run the node, by default at the address that leads to the cluster
+    Join(JoinArgs),
     /// Show the settings of a node and their origin
     Config(ConfigArgs),
     /// Show whether the cluster is healthy
     Status(StatusArgs),
-    /// List, remove and replace members, move the leadership
+    /// List, invite, remove and replace members, move the leadership
     Members(MembersArgs),
+    /// Add, list and remove the credentials of a secured cluster
+    Clients(ClientsArgs),
+    /// Secure a cluster, or replace its CA and credentials
+    Trust(TrustArgs),
     /// Write all data of the cluster to a file, while writes continue
     Backup(BackupArgs),
     /// Make a new cluster from a backup
@@ -137,15 +148,18 @@ pub(crate) struct LocalNameArgs {
 }
 
 /// Which cluster to talk to, and how long.
-#[derive(Debug, Clone, ClapArgs)]
+#[derive(Debug, Clone, Default, ClapArgs)]
 pub(crate) struct ClusterArgs {
-    /// Client endpoints of the cluster [env: HOLDFAST_ENDPOINTS] [default: the local cluster, or
-    /// 127.0.0.1:7480]
+    /// Client endpoints of the cluster [env: HOLDFAST_ENDPOINTS] [default: those of the credential,
+    /// the local cluster, or 127.0.0.1:7480]
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) endpoints: Vec<String>,
     /// Use the local cluster of this name [env: HOLDFAST_NAME]
     #[arg(id = "local_name", long = "name", value_name = "NAME", global = true)]
     pub(crate) name: Option<LocalName>,
+    /// Credential file of a secured cluster [env: HOLDFAST_CREDENTIAL]
+    #[arg(long, global = true, value_name = "FILE", conflicts_with = "local_name")]
+    pub(crate) credential: Option<PathBuf>,
 }
 
 /// How long a call may take, and in which namespace it works.

@@ -45,6 +45,20 @@ pub(crate) enum MembersVerb {
         #[arg(long)]
         local: bool,
     },
+    /// Print the command with which one more machine joins
+    Invite {
+        /// How long the line is valid, at most an hour
+        #[arg(long, default_value = "1h", value_parser = parse_duration)]
+        ttl: Duration,
+    },
+    /// List the invitations
+    Invitations,
+    /// Revoke an invitation
+    Revoke {
+        /// Its id, from members invite or members invitations
+        #[arg(value_parser = |id: &str| u64::from_str_radix(id, 16))]
+        id: u64,
+    },
     /// Remove a node; refused if the remaining nodes could not commit
     #[command(visible_aliases = ["rm", "del", "delete"])]
     Remove {

@@ -52,4 +52,7 @@ pub(crate) struct RecoverArgs {
     /// An empty directory for the first node of the new cluster [default: only show the plan]
     #[arg(long, value_name = "DIR")]
     pub(crate) into: Option<PathBuf>,
+    /// Credential file, to ask running nodes whether the cluster still works [env: HOLDFAST_CREDENTIAL]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) credential: Option<PathBuf>,
 }

@@ -8,7 +8,7 @@ use clap::{ArgAction, Args, Subcommand};
 use holdfast_node::config::LogFormat;
 
 /// `holdfast serve`. What is absent here comes from the configuration file, else the default.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Default, Clone, Args)]
 pub(crate) struct ServeArgs {
     /// Configuration file (TOML); keys are these flags with underscores
     #[arg(long, env = "HOLDFAST_CONFIG", value_name = "FILE")]
@@ -41,6 +41,16 @@ pub(crate) struct ServeArgs {
     /// Client endpoints of the cluster to join; ignored once the node has joined
     #[arg(long, env = "HOLDFAST_JOIN", value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) join: Vec<String>,
+    /// Secure a new cluster even on loopback; beyond loopback that is the default
+    #[arg(long, conflicts_with = "insecure_network")]
+    pub(crate) secure: bool,
+    /// Use no TLS and no credentials beyond loopback; the data directory remembers it
+    #[arg(long, env = "HOLDFAST_INSECURE_NETWORK")]
+    #[arg(action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
+    pub(crate) insecure_network: bool,
+    /// Add an admin and write admin.credential in the data directory, if all admins' files are lost
+    #[arg(long)]
+    pub(crate) new_admin: bool,
     /// Confirm that the data directory was moved here and its old place is gone
     #[arg(long)]
     pub(crate) moved: bool,

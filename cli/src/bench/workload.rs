@@ -75,7 +75,7 @@ async fn caller(
     index: u32,
     value_bytes: u32,
 ) -> Result<Caller, Failed> {
-    let client = Client::connect(ClientConfig {
+    let client = crate::credential::client(ClientConfig {
         namespace: NAMESPACE.to_owned(),
         call_timeout: CALL_MAX,
         ..ClientConfig::new(endpoints)

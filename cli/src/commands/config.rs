@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::addresses;
 use crate::args::{self, ConfigArgs, ConfigVerb, ServeArgs};
 use crate::codes::Exit;
-use crate::config_file::{self, ConfigFile};
+use crate::config_file;
 use crate::errors::{Failure, Outcome};
 use crate::output::{Output, print_line};
 use crate::serve::settle;
@@ -60,10 +60,7 @@ struct Shown {
 
 /// All settings of a node that is started with these flags.
 fn shown(serve: &ServeArgs, words: Vec<OsString>) -> Outcome<Vec<Shown>> {
-    let file = match &serve.config {
-        Some(path) => config_file::load(path)?,
-        None => ConfigFile::default(),
-    };
+    let file = config_file::of(serve.config.as_deref())?;
     let file_keys = file.keys();
     let config = settle(serve, file)?;
     // The same words have been parsed before; only clap knows from where each value came.
@@ -187,7 +184,7 @@ mod tests {
         assert!(text.contains(&line), "{text}");
         assert!(text.contains("heartbeat_ms = 70"), "{text}");
         assert!(text.contains("#node_id is not set"), "{text}");
-        let again: ConfigFile = toml::from_str(&text).unwrap();
+        let again: config_file::ConfigFile = toml::from_str(&text).unwrap();
         assert_eq!(again.heartbeat_ms, Some(70));
     }
 

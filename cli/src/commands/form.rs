@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::args::{FormArgs, ServeArgs};
 use crate::codes::Exit;
-use crate::config_file::{self, ConfigFile};
+use crate::config_file;
 use crate::errors::Outcome;
 use crate::names::node_name;
 use crate::output::Output;
@@ -15,10 +15,7 @@ use crate::serve::{failure, settle};
 
 /// Carries out `holdfast form`.
 pub(crate) fn run(args: &FormArgs, output: Output) -> Outcome<Exit> {
-    let file = match &args.config {
-        Some(path) => config_file::load(path)?,
-        None => ConfigFile::default(),
-    };
+    let file = config_file::of(args.config.as_deref())?;
     let serve = ServeArgs {
         data_dir: args.data_dir.clone(),
         node_id: args.node_id,
@@ -47,14 +44,15 @@ fn text(formed: &Formed, config: Option<&Path>) -> String {
         "Formed cluster {} with {} as its first node.\n\n  \
          Start   {serve}\n  \
          Or      {serve} --client-addr IP:7480    (for other machines)\n  \
-         There   holdfast serve --join IP:7480 --client-addr THEIR-IP:7480",
+         Then    holdfast members invite --credential {}",
         formed.cluster_id,
         node_name(formed.node_id),
+        quoted(&formed.data_dir.join("admin.credential")),
     )
 }
 
 /// A path as a POSIX shell reads it.
-pub(super) fn quoted(path: &Path) -> String {
+pub(crate) fn quoted(path: &Path) -> String {
     let path = path.display().to_string();
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+:,@%=".contains(c);
     match path.chars().all(is_plain) {

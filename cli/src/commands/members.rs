@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use holdfast_client::{Member, Members};
 use serde_json::{Value, json};
 
+use super::invite;
 use crate::args::{MembersArgs, MembersVerb};
 use crate::codes::{Code, Exit};
 use crate::connect::Connection;
@@ -28,6 +29,9 @@ pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
         Some(MembersVerb::List { local }) => {
             list(&connection, &endpoints, *local, output).await?;
         }
+        Some(MembersVerb::Invite { ttl }) => invite::invite(&connection, *ttl, output).await?,
+        Some(MembersVerb::Invitations) => invite::list(&connection, output).await?,
+        Some(MembersVerb::Revoke { id }) => invite::revoke(&connection, *id, output).await?,
         Some(MembersVerb::Remove { node }) => {
             let removed = remove(&connection, *node).await?;
             removed.print(retire(args, &removed).await?, output);
@@ -134,6 +138,17 @@ impl Removed {
                 "stopped": retired.is_some(),
             })
         });
+        self.warn(output);
+    }
+
+    fn warn(&self, output: Output) {
+        if crate::credential::chosen().is_some() {
+            output.note(&format!(
+                "The disk of {} still has the CA's key, with which it can pose as a node to clients, and perhaps \
+                 admin.credential. Wipe it, or run holdfast trust renew.",
+                self.name
+            ));
+        }
     }
 }
 
@@ -176,7 +191,7 @@ async fn replace(
     retire(args, &removed).await?;
     let line = match endpoints::local(&args.call.cluster)? {
         Some((places, _)) => format!("holdfast local join{}", places.name_flag()),
-        None => join_line(&members, dead),
+        None => invite::command(connection, invite::TTL_MAX).await?.0 + &address_flags(dead),
     };
     let text = format!(
         "removed {name}; on a machine with its address and an empty data directory, run:\n\n  {line}"
@@ -185,15 +200,14 @@ async fn replace(
         &text,
         || json!({ "schema": "holdfast.members.replace/v1", "node": name, "command": line }),
     );
+    removed.warn(output);
     Ok(())
 }
 
-/// The command that starts a new node at the addresses of an old one.
-fn join_line(members: &Members, old: &Member) -> String {
+/// The flags that start a new node at the addresses of an old one.
+fn address_flags(old: &Member) -> String {
     let word = |text: &str| super::form::quoted(text.as_ref());
-    let others = members.members.iter().filter(|other| other.node_id != old.node_id);
-    let others: Vec<&str> = others.map(|other| other.client_endpoint.as_str()).collect();
-    let mut line = format!("holdfast serve --join {}", word(&others.join(",")));
+    let mut line = String::new();
     for (kind, endpoint) in [("client", &old.client_endpoint), ("peer", &old.peer_endpoint)] {
         line += &match endpoint.parse::<std::net::SocketAddr>() {
             Ok(_) => format!(" --{kind}-addr {}", word(endpoint)),

@@ -15,6 +15,7 @@ use crate::probe::{Probe, leader};
 use crate::units::clock_time;
 
 pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
+    crate::credential::choose(args.credential.as_deref())?;
     let mut surveys = Vec::new();
     for dir in &args.survivors {
         let dir = home::data_dir(dir)?;
@@ -66,7 +67,16 @@ fn best(surveys: &[Survey]) -> Outcome<&Survey> {
 /// Refuses to replace a cluster that still works: that would stop it, and lose its newer writes.
 async fn check_lost(best: &Survey) -> Outcome<()> {
     let endpoints: Vec<String> = best.members.values().cloned().collect();
-    let mut answers = Probe::new(&endpoints).answering().await;
+    let probe = Probe::new(&endpoints);
+    let mut answers = probe.answering().await;
+    if let Some(refusal) = probe.refusal() {
+        return Err(Failure::new(
+            Code::Unauthenticated,
+            "a node is running, and the cluster may still work",
+        )
+        .cause(refusal.to_string())
+        .help("name any credential of the cluster with --credential, or stop that node"));
+    }
     let mut clusters = answers.iter().map(|status| &status.header.cluster_id);
     if let Some(new) = clusters.find(|cluster| best.is_replaced_by(cluster)) {
         return Err(Failure::new(Code::Replaced, "the cluster has already been recovered")

@@ -63,10 +63,19 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 pub(super) fn next_steps(founded: &Founded) -> String {
+    let others = match founded.is_secured {
+        true => format!(
+            "holdfast members invite --credential {}",
+            quoted(&founded.data_dir.join("admin.credential"))
+        ),
+        false => "holdfast serve --join IP:7480 --client-addr THEIR-IP:7480".to_owned(),
+    };
+    let warning =
+        if founded.is_secured { "" } else { "It is not secured: see holdfast trust secure.\n" };
     format!(
-        "The new cluster is {}, with n1 as its only node. All sessions, leases and locks have ended.\n\n  \
+        "The new cluster is {}, with n1 as its only node. All sessions, leases and locks have ended.\n{warning}\n  \
          Start   holdfast serve --data-dir {} --client-addr IP:7480\n  \
-         Others  holdfast serve --join IP:7480 --client-addr THEIR-IP:7480    (with empty directories)",
+         Others  {others}    (with empty directories)",
         founded.cluster_id,
         quoted(&founded.data_dir)
     )

@@ -4,11 +4,12 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use holdfast_network::Rules;
+use holdfast_proto::v1::Security;
 use serde_json::{Value, json};
 
 use crate::args::StatusArgs;
 use crate::codes::Exit;
-use crate::connect::Connection;
+use crate::connect;
 use crate::endpoints;
 use crate::errors::{Failure, Outcome};
 use crate::idle::{self, Reasons};
@@ -36,25 +37,28 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
         return watch(&probe, output).await;
     }
     let (assessment, rules) = tokio::join!(look(&probe), network_rules(args));
+    if let Some(refusal) = probe.refusal().filter(|_| assessment.verdict == Verdict::Unreachable) {
+        return Err(connect::failure(refusal));
+    }
+    let security = security(&probe, &assessment).await;
     let condition = rules.as_ref().and_then(condition);
     match (output.format, assessment.failure()) {
         (Format::Text, Some(failure)) => Err(with_condition(failure, condition)),
         (_, failure) => {
             let (idle, backup) = match failure {
                 Some(_) => (None, None),
-                None => tokio::join!(
-                    idle_masters(endpoints.clone(), &args.namespace),
-                    last_backup(endpoints)
-                ),
+                None => tokio::join!(idle_masters(&probe, &args.namespace), last_backup(&probe)),
             };
             let mut lines = vec![text(&assessment)];
+            lines.extend(security_line(security));
             lines.extend(backup.map(backup_line));
             lines.extend(condition.map(|c| format!("network  {c}")));
             lines.extend(idle.iter().flatten().map(|(master, reason)| {
                 format!("master {} is idle: {}", one_line(master), one_line(reason))
             }));
             output.answer(&lines.join("\n"), || {
-                let mut json = with_network(json(&assessment), rules.as_ref());
+                let mut json =
+                    with_network(with_security(json(&assessment), security), rules.as_ref());
                 json["masters_idle"] = json!(idle);
                 json["last_backup_unix_ms"] = json!(backup.map(|ms| ms.to_string()));
                 json
@@ -64,16 +68,42 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     }
 }
 
+/// The weakest protection among the nodes that answer. Older releases do not tell theirs.
+async fn security(probe: &Probe, assessment: &Assessment) -> Security {
+    let mut asked = tokio::task::JoinSet::new();
+    for node in assessment.nodes.iter().filter(|node| node.status.is_some()) {
+        let (trust, endpoint) = (probe.client().trust(), node.endpoint.clone());
+        asked.spawn(async move { trust.security(&endpoint).await });
+    }
+    asked.join_all().await.into_iter().flatten().max().unwrap_or_default()
+}
+
+fn security_line(security: Security) -> Option<String> {
+    let warning = "insecure network: no TLS and no credentials; see holdfast help trust secure";
+    (security == Security::Insecure).then(|| warning.to_owned())
+}
+
+fn with_security(mut json: Value, security: Security) -> Value {
+    json["security"] = match security {
+        Security::Unspecified => Value::Null,
+        Security::Secured => json!("secured"),
+        Security::Loopback => json!("loopback"),
+        Security::Insecure => json!("insecure"),
+    };
+    json
+}
+
 /// Why masters own nothing; none if no node says so in time, since the verdict does not wait for it.
-async fn idle_masters(endpoints: Vec<String>, namespace: &str) -> Option<Reasons> {
-    let client = Connection::to(endpoints, namespace, EXTRAS_WITHIN).client.with_local_reads();
+async fn idle_masters(probe: &Probe, namespace: &str) -> Option<Reasons> {
+    let client =
+        probe.client().with_namespace(namespace).with_timeout(EXTRAS_WITHIN).with_local_reads();
     let reading = async { idle::reasons(&client, &client.masters().list().await?).await };
     tokio::time::timeout(EXTRAS_WITHIN, reading).await.ok()?.ok()
 }
 
 /// When the last backup was taken; `None` if there is none, or if no node says so at once.
-async fn last_backup(endpoints: Vec<String>) -> Option<u64> {
-    let client = Connection::to(endpoints, "default", EXTRAS_WITHIN).client.with_local_reads();
+async fn last_backup(probe: &Probe) -> Option<u64> {
+    let client = probe.client().with_timeout(EXTRAS_WITHIN).with_local_reads();
     tokio::time::timeout(EXTRAS_WITHIN, client.backups().last_unix_ms()).await.ok()?.ok()?
 }
 
@@ -107,6 +137,7 @@ async fn watch(probe: &Probe, output: Output) -> Outcome<Exit> {
     let redraws = output.format == Format::Text && std::io::stdout().is_terminal();
     loop {
         let assessment = look(probe).await;
+        let security = security(probe, &assessment).await;
         match output.format {
             Format::Text => {
                 let text = match assessment.failure() {
@@ -114,9 +145,12 @@ async fn watch(probe: &Probe, output: Output) -> Outcome<Exit> {
                     None => text(&assessment),
                 };
                 print_line(&format!("{}{text}", if redraws { CLEAR } else { "" }));
+                security_line(security).iter().for_each(|line| print_line(line));
             }
             // A stream is one object a line, whichever JSON was asked for.
-            Format::Json | Format::Jsonl => print_line(&json(&assessment).to_string()),
+            Format::Json | Format::Jsonl => {
+                print_line(&with_security(json(&assessment), security).to_string())
+            }
         }
         tokio::time::sleep(WATCH_EVERY).await;
     }

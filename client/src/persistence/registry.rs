@@ -16,16 +16,18 @@ pub type Constructor = dyn Fn(&Uri) -> Result<Arc<dyn Store>, Error> + Send + Sy
 static CONSTRUCTORS: LazyLock<RwLock<BTreeMap<String, Arc<Constructor>>>> = LazyLock::new(|| {
     let file: Arc<Constructor> = Arc::new(|uri| Ok(Arc::new(FilesystemStore::from_uri(uri)?)));
     let cluster: Arc<Constructor> = Arc::new(|uri| Ok(Arc::new(ClusterStore::from_uri(uri)?)));
-    RwLock::new(BTreeMap::from([("file".to_owned(), file), ("holdfast".to_owned(), cluster)]))
+    let all = [("file", file), ("holdfast", cluster.clone()), ("holdfast+tls", cluster)];
+    RwLock::new(all.map(|(scheme, constructor)| (scheme.to_owned(), constructor)).into())
 });
 
 /// Creates the store that a URI names.
 ///
 /// - `holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE`: a cluster; see [`ClusterStore::from_uri`]
+/// - `holdfast+tls://…?credential=PATH`: a secured cluster
 /// - `file:///PATH`, or a plain path: a directory; see [`FilesystemStore`]
 /// - any scheme registered with [`register`]
 ///
-/// Does no IO: an unreachable store is reported by the first call.
+/// Connects to nothing: an unreachable store is reported by the first call.
 ///
 /// # Errors
 /// [`Error::UnknownScheme`], which lists the known schemes; [`Error::BadUri`].

@@ -51,7 +51,10 @@ impl Machine {
             .ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
         let dir = site.path().join(format!("machine{number}"));
         std::fs::create_dir(&dir)?;
-        let node = NodeProcess::new(Vec::new(), Vec::new(), &dir.join("log"))?;
+        // Keys would hide faults in how nodes tell each other apart. A variable, because the released program
+        // has no such flag. Nodes that a shell starts are secured.
+        let insecure = vec![("HOLDFAST_INSECURE_NETWORK".to_owned(), "1".to_owned())];
+        let node = NodeProcess::new(Vec::new(), insecure, &dir.join("log"))?;
         let (node, address) = (Mutex::new(node), Mutex::new(address));
         Ok(Machine { number, node, address, namespace, site: site.path().to_owned(), dir })
     }

@@ -4,7 +4,7 @@ use anyhow::{bail, ensure};
 use holdfast_cluster_tests::machines::{self, Site};
 use holdfast_cluster_tests::wait_for;
 
-use super::three_machines::{blocks_of, healthy, install, run, says};
+use super::three_machines::{ADMIN, blocks_of, install, join_others, run, says};
 use super::{SETTLE_MAX, all_there, client_of, leader, start, write};
 
 const PAGE: &str = "backups.md";
@@ -13,15 +13,16 @@ const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl s
 #[test]
 fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::Result<()> {
     machines::test(3, async |site| {
-        let check = install(site).await?;
+        install(site).await?;
         let (first, survivor) = (site.machine(1), site.machine(3));
-        let (endpoints, set) =
-            ("--endpoints 10.0.0.1:7480,10.0.0.2:7480,10.0.0.3:7480", "holdfast state set a b");
-        let get = format!("holdfast state get a b {endpoints}");
-        run(first, &format!("{set} 1701 {endpoints}"))?;
+        run(first, &format!("holdfast clients add ci {ADMIN}"))?;
+        let (ci, set) = ("--credential ci.credential", "holdfast state set a b");
+        let get = format!("holdfast state get a b {ci}");
+        run(first, &format!("{set} 1701 {ci}"))?;
         run(first, &blocks_of(PAGE, "Taking backups", "sh")?[0])?;
-        run(first, &format!("{set} 1702 {endpoints}"))?;
-        says(survivor, "holdfast state get a b --local --endpoints 10.0.0.3:7480", "1702").await?;
+        run(first, &format!("{set} 1702 {ci}"))?;
+        // A leader has every write.
+        run(first, &format!("holdfast members lead n3 {ADMIN}"))?;
 
         [1, 2].into_iter().try_for_each(|number| run(site.machine(number), DESTROY))?;
         let blocks = blocks_of(PAGE, "Recovering from a lost majority", "sh")?;
@@ -29,16 +30,16 @@ fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::R
         on_all(site, everywhere)?;
         says(survivor, compare, "may be missing").await?;
         run(survivor, recover)?;
-        on_all(site, start)?;
-        healthy(first, &check).await?;
+        run(survivor, start)?;
+        join_others(site, survivor).await?;
         says(first, &get, "1702").await?;
 
         on_all(site, DESTROY)?;
         on_all(site, "rm -r /var/lib/holdfast.old")?;
         on_all(site, everywhere)?;
         run(first, &blocks_of(PAGE, "Restoring a backup", "sh")?[0])?;
-        on_all(site, start)?;
-        healthy(first, &check).await?;
+        run(first, start)?;
+        join_others(site, first).await?;
         says(first, &get, "1701").await
     })
 }

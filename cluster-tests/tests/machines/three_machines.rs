@@ -3,10 +3,11 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::time::Instant;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
-use holdfast_cluster_tests::wait_for;
+use holdfast_cluster_tests::{report, wait_for};
 
 use super::SETTLE_MAX;
 
@@ -15,17 +16,47 @@ const fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, number)
 }
 
+/// The admin's credential, where the page has it.
+pub(super) const ADMIN: &str = "--credential /var/lib/holdfast/admin.credential";
+
+// A1 A2
 #[test]
-fn its_commands_make_a_cluster() -> anyhow::Result<()> {
-    machines::test(3, async |site| {
+fn three_commands_make_a_cluster_and_one_line_adds_a_machine() -> anyhow::Result<()> {
+    machines::test(5, async |site| {
         settle_in(site)?;
-        let blocks = blocks("Set-up", "sh")?;
-        let [found, join, check] = &blocks[..] else { unreachable!("{blocks:?}") };
-        run(site.machine(1), found)?;
-        for (number, line) in (2..).zip(join.lines()) {
-            run(site.machine(number), line)?;
+        let (blocks, first, began) = (blocks("Set-up", "sh")?, site.machine(1), Instant::now());
+        let [found, join, check, invite, client] = &blocks[..] else { bail!("{blocks:?}") };
+        let readme = include_str!("../../../README.md");
+        ensure!(
+            [found, join].iter().all(|command| readme.contains(command.trim())),
+            "the README differs"
+        );
+        run(first, found)?;
+        says(first, "cat log", "members invite").await?;
+        for (number, line) in (2..).zip(lines(first, "cat log")?) {
+            run(site.machine(number), &join.replace("hfj1_…", &line))?;
         }
-        healthy(site.machine(3), check).await
+        healthy(first, check).await?;
+        report(
+            "three secured machines: first command to healthy",
+            format!("{:.1?}", began.elapsed()),
+        );
+
+        let script = include_str!("../../../scripts/cluster");
+        run(site.machine(5), &format!("cat >cluster <<'SCRIPT'\n{script}SCRIPT"))?;
+        let by_script =
+            "echo hfj1_… | HOLDFAST_BIN=/usr/local/bin/holdfast sh cluster join - >log 2>&1 &";
+        for (number, join) in [(4, join.as_str()), (5, by_script)] {
+            let began = Instant::now();
+            run_invited(first, invite, site.machine(number), join)?;
+            says(first, check, &format!("{number} of {number} voters")).await?;
+            report(
+                &format!("secured machine {number}: invitation to voter"),
+                format!("{:.1?}", began.elapsed()),
+            );
+        }
+        run(first, client)?;
+        says(first, "holdfast status --endpoints 10.0.0.5:7480", "refuses plain text").await
     })
 }
 
@@ -33,52 +64,83 @@ fn its_commands_make_a_cluster() -> anyhow::Result<()> {
 fn its_unit_file_makes_a_cluster_and_a_machine_is_replaced() -> anyhow::Result<()> {
     machines::test(3, async |site| {
         let check = install(site).await?;
-
+        let (first, third) = (site.machine(1), site.machine(3));
+        run(third, "systemctl stop holdfast; rm -r /var/lib/holdfast/*")?;
         let replace = blocks("Replacing a machine", "sh")?.concat();
-        let (remove, join) = replace.split_once('\n').context("two commands")?;
-        let third = site.machine(3);
-        run(third, "systemctl stop holdfast; rm -r /var/lib/holdfast")?;
-        run(site.machine(1), remove)?;
-        run(third, join)?;
-        healthy(site.machine(1), &check).await
+        run_invited(first, &replace, third, &blocks("As a service", "sh")?[3])?;
+        healthy(first, &check).await
     })
 }
 
+// A1
 #[test]
-fn the_script_of_the_checkout_joins_from_another_machine() -> anyhow::Result<()> {
+fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result<()> {
     machines::test(2, async |site| {
         settle_in(site)?;
-        let found = &blocks("Set-up", "sh")?[0];
-        run(site.machine(1), found)?;
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/cluster");
-        let script = std::fs::read_to_string(script)?;
-        let second = site.machine(2);
-        run(second, &format!("cat >/usr/local/bin/cluster <<'SCRIPT'\n{script}SCRIPT"))?;
-        let (first, own) = (site.machine(1).endpoint(), second.endpoint());
-        let join = format!("sh /usr/local/bin/cluster join {first} --client-addr {own}");
-        run(second, &format!("HOLDFAST_BIN=/usr/local/bin/holdfast {join} >/root/log 2>&1 &"))?;
-        says(second, "holdfast status --endpoints 10.0.0.2:7480", "2 of 2 voters").await
+        let (first, second) = (site.machine(1), site.machine(2));
+        run(first, "holdfast form\nholdfast serve --node-id 1\necho $! >pid")?;
+        says(first, "holdfast status -o json", r#""security": "loopback""#).await?;
+        let exposed = "holdfast serve --client-addr 10.0.0.1:7480";
+        says(
+            first,
+            &format!("timeout 20 {exposed} --data-dir other --join 127.0.0.1:7480"),
+            "error[loopback-only]",
+        )
+        .await?;
+        run(first, "kill $(cat pid)")?;
+        says(first, &format!("timeout 20 {exposed}"), "error[loopback-only]").await?;
+
+        run(first, &format!("{exposed} --insecure-network"))?;
+        run(
+            second,
+            &format!("cat >cluster <<'SCRIPT'\n{}SCRIPT", include_str!("../../../scripts/cluster")),
+        )?;
+        let join = "sh cluster join 10.0.0.1:7480 --client-addr 10.0.0.2:7480";
+        run(second, &format!("HOLDFAST_BIN=/usr/local/bin/holdfast {join} >log 2>&1 &"))?;
+        let status = "holdfast status --endpoints 10.0.0.2:7480";
+        says(second, status, "2 of 2 voters").await?;
+        says(second, status, "insecure network").await
     })
 }
 
 /// Sets the cluster up as a service; returns the command that checks it.
 pub(super) async fn install(site: &Site) -> anyhow::Result<String> {
     settle_in(site)?;
-    let unit = blocks("As a service", "ini")?.concat();
-    let blocks_before = blocks("As a service", "sh")?;
-    let [everywhere, first] = &blocks_before[..] else { unreachable!("{blocks_before:?}") };
+    let (unit, commands) = (blocks("As a service", "ini")?.concat(), blocks("As a service", "sh")?);
     for machine in site.machines() {
-        run(machine, everywhere)?;
-        if machine.number() == 1 {
-            run(machine, first)?;
-        }
+        run(machine, &commands[0])?;
         let unit = unit_of(machine, &unit);
         run(machine, &format!("cat >/etc/systemd/system/holdfast.service <<'END'\n{unit}END"))?;
-        run(machine, "systemctl enable --now holdfast")?;
     }
-    let check = blocks("Set-up", "sh")?.pop().context("the check is the last")?;
-    healthy(site.machine(1), &check).await?;
+    run(site.machine(1), &commands[1])?;
+    join_others(site, site.machine(1)).await
+}
+
+/// Joins the services of all other machines to the node of this one; returns the command that checks them.
+pub(super) async fn join_others(site: &Site, first: &Machine) -> anyhow::Result<String> {
+    let (commands, check) = (blocks("As a service", "sh")?, format!("holdfast status {ADMIN}"));
+    says(first, &check, "Healthy").await?;
+    for other in site.machines().iter().filter(|other| other.number() != first.number()) {
+        run_invited(first, &commands[2], other, &commands[3])?;
+    }
+    healthy(first, &check).await?;
     Ok(check)
+}
+
+/// Runs `join` on the new machine, with the line that `invite` prints on the admin's.
+fn run_invited(admin: &Machine, invite: &str, new: &Machine, join: &str) -> anyhow::Result<()> {
+    run(new, &join.replace("hfj1_…", &lines(admin, invite)?[0]))
+}
+
+/// The join lines that a command prints.
+fn lines(machine: &Machine, command: &str) -> anyhow::Result<Vec<String>> {
+    let said = machine.shell(command)?.text;
+    ensure!(said.contains("hfj1_"), "{command}: {said}");
+    Ok(said
+        .split_whitespace()
+        .filter(|word| word.starts_with("hfj1_"))
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Gives the machines the addresses of the page.
@@ -91,7 +153,9 @@ fn settle_in(site: &Site) -> anyhow::Result<()> {
 
 /// Runs commands of the page; nodes in the foreground are left running.
 pub(super) fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
-    let leave = |line: &str| match line.starts_with("holdfast serve ") {
+    let leave = |line: &str| match line.starts_with("holdfast serve ")
+        || line.starts_with("holdfast join ")
+    {
         true => format!("{line} >>/root/log 2>&1 &\n"),
         false => format!("{line}\n"),
     };
@@ -101,7 +165,7 @@ pub(super) fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
 }
 
 /// Waits until the check of the page says that one more node can fail.
-pub(super) async fn healthy(machine: &Machine, check: &str) -> anyhow::Result<()> {
+async fn healthy(machine: &Machine, check: &str) -> anyhow::Result<()> {
     says(machine, check, "One more node can fail").await
 }
 

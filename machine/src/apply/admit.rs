@@ -33,7 +33,7 @@ use crate::apply::connectors::Command;
 use crate::apply::entry::{Request, Response};
 use crate::apply::sessions;
 use crate::apply::sessions::Standing;
-use crate::connectors::fenced;
+use crate::connectors::{fenced, trust};
 use crate::ground::fault::Stop;
 use crate::ground::operation::Operation as _;
 use crate::ground::refusal::Refusal;
@@ -98,6 +98,10 @@ impl State {
             }
             Err(stop) => return Err(stop),
         };
+        // The node that checked the caller may not have applied its removal yet.
+        if trust::is_orphan(view, origin.session)? {
+            return Err(Refusal::SessionExpired { session: origin.session }.into());
+        }
         match sessions::look_up(view, &origin, &session)? {
             Standing::New => {}
             Standing::Known(response) => return Ok(Admission::AnswerNow(response)),

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::apply::{import, sessions};
 use crate::connectors::ownership::{changesources, locks, masters};
 use crate::connectors::values::{self, creators};
-use crate::connectors::{backups, fenced, objects, stm};
+use crate::connectors::{backups, fenced, objects, stm, trust};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::level;
 use crate::ground::operation::{Context, Operation};
@@ -49,6 +49,8 @@ connectors! {
     10 Fenced(fenced);
     /// The time of the last backup.
     11 Backups(backups);
+    /// The CA, credentials and invitations.
+    12 Trust(trust), keeps rows;
 }
 
 /// How the rows of a connector are inspected.

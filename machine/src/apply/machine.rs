@@ -220,7 +220,10 @@ impl State {
             false => Kind::Bookkeeping,
         };
         let context = self.context(session);
-        let outcome = self.step(wall_ms, kind, made, |txn| request.command.apply(txn, context))?;
+        let outcome = self.step(wall_ms, kind, made, |txn| {
+            txn.session = session;
+            request.command.apply(txn, context)
+        })?;
         if let Ok(Reply::Level(level::Reply::Raised { level, .. })) = outcome {
             self.header.level = level;
         }

@@ -24,17 +24,19 @@
 //!
 //! # What it leaves out
 //!
-//! Sessions have no owner: who knows the id can write in it.
+//! Who may write in a session: the node checks its [owner](crate::owners).
 
 use serde::{Deserialize, Serialize};
 
 use crate::apply::entry::{Origin, Response};
 use crate::ground::fault::{Fault, Stop};
+use crate::ground::level;
 use crate::ground::limits::{
     OUTCOMES_DROPPED_PER_ENTRY_MAX, SESSION_ID_MAX, SESSION_IDLE_MS_MAX, SESSION_IDLE_MS_MIN,
     SESSIONS_CHECKED_PER_ENTRY_MAX, SESSIONS_MAX, UNDECIDED_MAX,
 };
 use crate::ground::operation::{Context, Operation};
+use crate::ground::owners::Owned;
 use crate::ground::refusal::Refusal;
 use crate::ground::rows::State;
 use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
@@ -84,6 +86,13 @@ pub enum Command {
         /// The session.
         session: u64,
     },
+    /// Opens a session that belongs to a credential.
+    OpenFor {
+        /// How long it lives without use, in milliseconds.
+        idle_ms: u64,
+        /// The id of the credential.
+        owner: u64,
+    },
 }
 
 /// What a write did.
@@ -108,16 +117,21 @@ impl Operation for Command {
     fn validate(&self) -> Result<(), Refusal> {
         let (min, max) = (SESSION_IDLE_MS_MIN, SESSION_IDLE_MS_MAX);
         match *self {
-            Command::Open { idle_ms: actual } if !(min..=max).contains(&actual) => {
+            Command::Open { idle_ms: actual } | Command::OpenFor { idle_ms: actual, .. }
+                if !(min..=max).contains(&actual) =>
+            {
                 Err(Refusal::BadIdle { actual, min, max })
             }
-            Command::Open { .. } | Command::Keep { .. } | Command::Close { .. } => Ok(()),
+            Command::Open { .. }
+            | Command::OpenFor { .. }
+            | Command::Keep { .. }
+            | Command::Close { .. } => Ok(()),
         }
     }
 
     fn raises_revision(&self) -> bool {
         match self {
-            Command::Open { .. } => true,
+            Command::Open { .. } | Command::OpenFor { .. } => true,
             Command::Keep { .. } | Command::Close { .. } => false,
         }
     }
@@ -125,6 +139,10 @@ impl Operation for Command {
     fn apply(&self, txn: &mut Txn<'_>, _: Context) -> Result<Reply, Stop> {
         match *self {
             Command::Open { idle_ms } => open(txn, idle_ms),
+            Command::OpenFor { idle_ms, owner } => {
+                Owned::Session.set(txn, id_at(txn.view(), txn.revision)?, owner)?;
+                open(txn, idle_ms)
+            }
             Command::Keep { session } => {
                 let row = live(txn.view(), session)?;
                 SESSIONS.put(txn, session, &Session { used_ms: txn.clock_ms, ..row })?;
@@ -139,6 +157,10 @@ impl Operation for Command {
         }
     }
 
+    fn level(&self) -> u32 {
+        if matches!(self, Command::OpenFor { .. }) { level::TRUST } else { level::FIRST }
+    }
+
     fn needs_session(&self) -> bool {
         false
     }
@@ -151,8 +173,6 @@ impl Operation for Command {
         Ok(0)
     }
 }
-
-impl Command {}
 
 /// How many sessions there are, those that have just expired among them.
 pub fn count(state: &State) -> Result<u64, Fault> {
@@ -287,6 +307,7 @@ fn drop_outcomes(txn: &mut Txn<'_>, session: u64, below: u64, at_most: u32) -> R
 
 fn remove(txn: &mut Txn<'_>, session: u64, row: Session) -> Result<(), Fault> {
     SESSIONS.delete(txn, session);
+    Owned::Session.forget(txn, session);
     CHECKS.delete(txn, (row.check_ms, session));
     match Counter::Sessions.get(txn.view())?.checked_sub(1) {
         Some(count) => Counter::Sessions.set(txn, count),

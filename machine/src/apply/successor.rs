@@ -8,10 +8,12 @@
 //! - Values, variables, stored objects, masters and change sources keep their ids and revisions.
 //! - Everything with a deadline has ended: sessions, leases with their claims, locks and queues, rights to
 //!   create, and uploads that were not committed. They end by ordinary ticks, so no connector is special.
+//! - The CA and the credentials stay. Invitations are revoked.
 //! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
 
 use crate::apply::entry::{Entry, Request, sessions_from};
 use crate::apply::machine::Payload;
+use crate::connectors::trust;
 use crate::ground::fault::Fault;
 use crate::ground::header::LogPosition;
 use crate::ground::level;
@@ -55,6 +57,7 @@ impl State {
                 // An import can have raised it beyond the floor.
                 counter.set(txn, above(counter.get(txn.view())?))?;
             }
+            trust::revoke(txn, |_| true)?;
             Counter::SessionsFrom.set(txn, sessions_from(random))
         })?;
         self.apply_next(Payload::Membership(members))?;

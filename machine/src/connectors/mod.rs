@@ -6,4 +6,5 @@ pub mod fenced;
 pub mod objects;
 pub(crate) mod ownership;
 pub mod stm;
+pub mod trust;
 pub mod values;

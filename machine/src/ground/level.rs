@@ -12,7 +12,7 @@
 //! |---|---|
 //! | 1 | all that commit ea948bb has |
 //! | 2 | session ids that no other cluster has ([`sessions`](crate::sessions)), and [`Edit`](crate::Edit) |
-//! | 3 | [`locks`](crate::locks), and the time of the last [backup](crate::backups) |
+//! | 3 | [`locks`](crate::locks), [`trust`](crate::trust), and the time of the last [backup](crate::backups) |
 //!
 //! # Invariants
 //!
@@ -38,6 +38,8 @@ pub const EDITS: u32 = 2;
 pub const LOCKS: u32 = 3;
 /// The level from which on the time of a backup can be noted.
 pub const BACKUPS: u32 = 3;
+/// The level from which on a cluster can be secured.
+pub const TRUST: u32 = 3;
 /// The highest level that this build can read and apply.
 pub const KNOWN: u32 = 3;
 

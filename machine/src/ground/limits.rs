@@ -144,3 +144,16 @@ pub const PAGE_MAX: usize = 1000;
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Most names in one read of several values.
 pub const NAMES_PER_GET_MAX: usize = 256;
+
+/// Most credentials, and most invitations: one answer lists them all.
+pub const CREDENTIALS_MAX: u64 = 1024;
+/// Longest name of a credential, in bytes. It is also the name of a file.
+pub const CREDENTIAL_NAME_BYTES_MAX: usize = 64;
+/// Most namespaces of one credential.
+pub const CREDENTIAL_NAMESPACES_MAX: usize = 64;
+/// Most bytes of those namespaces together, so that the list of all credentials stays below 4 MiB.
+pub const CREDENTIAL_NAMESPACE_BYTES_MAX: usize = 2048;
+/// Longest life of an invitation, in milliseconds.
+pub const INVITATION_TTL_MS_MAX: u64 = 3_600_000;
+/// Largest CA with its key, in bytes; one of ours has about 700.
+pub const AUTHORITY_BYTES_MAX: u64 = 8192;

@@ -9,6 +9,7 @@ pub(crate) mod header;
 pub mod level;
 pub mod limits;
 pub(crate) mod operation;
+pub mod owners;
 #[cfg(feature = "plant")]
 pub mod plant;
 pub(crate) mod refusal;

@@ -80,6 +80,8 @@ pub(crate) struct Txn<'a> {
     pub(crate) wall_ms: u64,
     /// The revision that this step gets if it changes rows.
     pub(crate) revision: u64,
+    /// The session of the request that this step carries out; 0 if there is none.
+    pub(crate) session: u64,
 }
 
 /// A row that a step wrote or removed, perhaps more than once.
@@ -94,7 +96,7 @@ impl<'a> Txn<'a> {
     /// Begins a step.
     pub(crate) fn new(rows: &'a mut Rows, clock_ms: u64, wall_ms: u64, revision: u64) -> Self {
         let (touched, bodies) = (BTreeMap::new(), BTreeMap::new());
-        Txn { rows, touched, bodies, clock_ms, wall_ms, revision }
+        Txn { rows, touched, bodies, clock_ms, wall_ms, revision, session: 0 }
     }
 
     /// The rows as this step has left them so far.

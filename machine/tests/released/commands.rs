@@ -25,6 +25,7 @@ pub(crate) fn all() -> Frozen {
         fenced(),
         // Since feature level 3.
         vec![(Command::Backups(holdfast_machine::backups::Command::Note), "0b00")],
+        trust(),
     ]
     .concat()
 }
@@ -43,6 +44,8 @@ fn sessions() -> Frozen {
         (C::Open { idle_ms: 10_000 }, "0000fb1027"),
         (C::Keep { session: 300 }, "0001fb2c01"),
         (C::Close { session: 300 }, "0002fb2c01"),
+        // Since feature level 3.
+        (C::OpenFor { idle_ms: 10_000, owner: 7 }, "0003fb102707"),
     ];
     all.into_iter().map(|(command, bytes)| (Command::Session(command), bytes)).collect()
 }
@@ -236,4 +239,32 @@ fn fenced() -> Frozen {
         (Command::Fenced(under(Write::State(delete))), "0a016cfb2c010003016e0c016b00"),
         (Command::Fenced(under(Write::Stm(nothing))), "0a016cfb2c0101016e0000"),
     ]
+}
+
+fn trust() -> Frozen {
+    use holdfast_machine::trust::{Authority, Command as C, Credential, Role};
+    let (authority, hash) = (|| Authority { certificate: ns(), key: vec![9] }, [7; 32]);
+    let all = vec![
+        (
+            C::Secure { authority: authority(), admin: hash },
+            "0c00016e01090707070707070707070707070707070707070707070707070707070707070707",
+        ),
+        (C::Renew { authority: authority(), hashes: [].into() }, "0c01016e010900"),
+        (
+            C::Add(Credential { name: ns(), hash, role: Role::ReadOnly, namespaces: vec![ns()] }),
+            "0c02016e07070707070707070707070707070707070707070707070707070707070707070201016e",
+        ),
+        (C::Remove { name: ns() }, "0c03016e"),
+        (
+            C::Invite { hash, ttl_ms: 9 },
+            "0c04070707070707070707070707070707070707070707070707070707070707070709",
+        ),
+        (
+            C::Redeem { hash, key: ns() },
+            "0c050707070707070707070707070707070707070707070707070707070707070707016e",
+        ),
+        (C::Revoke { id: 9 }, "0c0609"),
+        (C::Dismiss { key: ns() }, "0c07016e"),
+    ];
+    all.into_iter().map(|(command, bytes)| (Command::Trust(command), bytes)).collect()
 }

@@ -103,6 +103,7 @@ fn every_connector_has_its_bytes() {
         Command::Locks(_) => 9,
         Command::Fenced(_) => 10,
         Command::Backups(_) => 11,
+        Command::Trust(_) => 12,
     };
     let of_reply = |reply: &Reply| match reply {
         Reply::Session(_) => 0,
@@ -117,12 +118,13 @@ fn every_connector_has_its_bytes() {
         Reply::Locks(_) => 9,
         Reply::Fenced(_) => 10,
         Reply::Backups(_) => 11,
+        Reply::Trust(_) => 12,
     };
     let mut commands: Vec<_> =
         commands::all().iter().map(|(command, _)| of_command(command)).collect();
     let mut replies: Vec<_> = replies::all().iter().map(|(reply, _)| of_reply(reply)).collect();
     commands.dedup();
     replies.dedup();
-    assert_eq!(commands, Vec::from_iter(0..12));
-    assert_eq!(replies, Vec::from_iter(0..12));
+    assert_eq!(commands, Vec::from_iter(0..13));
+    assert_eq!(replies, Vec::from_iter(0..13));
 }

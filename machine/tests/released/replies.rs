@@ -23,6 +23,10 @@ pub(crate) fn all() -> Frozen {
         fenced(),
         // Since feature level 3.
         vec![(Reply::Backups(holdfast_machine::backups::Reply::Noted), "0b00")],
+        vec![
+            (Reply::Trust(Ok(())), "0c00"),
+            (Reply::Trust(Err(holdfast_machine::trust::Denial::Revoked)), "0c010b"),
+        ],
     ]
     .concat()
 }

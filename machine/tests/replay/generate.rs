@@ -174,6 +174,7 @@ impl Generator {
             | Reply::Stm(_)
             | Reply::Level(_)
             | Reply::Backups(_)
+            | Reply::Trust(_)
             | Reply::Fenced(_) => {}
         }
     }

@@ -84,6 +84,7 @@ pub(super) fn response(response: &Response) -> String {
         Ok(Reply::Objects(reply)) => format!("{reply:?}"),
         Ok(Reply::Stm(reply)) => stm_reply(reply),
         Ok(Reply::Level(reply)) => format!("{reply:?}"),
+        Ok(Reply::Trust(reply)) => format!("{reply:?}"),
         Ok(Reply::Backups(reply)) => format!("{reply:?}"),
         Ok(Reply::Locks(reply)) => format!("{reply:?}"),
         Ok(Reply::Fenced(fenced::Reply::State(reply))) => state_reply(reply),

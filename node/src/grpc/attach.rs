@@ -27,7 +27,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::namespace;
+use super::access::caller::Caller;
+use super::{Calls, namespace};
 use crate::node::Node;
 use crate::propose::{NotProposed, WriteFailed};
 use crate::runtime::{self, watch};
@@ -47,7 +48,7 @@ pub(super) type Answers = ReceiverStream<Result<v1::AttachLeaseResponse, Status>
 /// Begins to follow a holder's stream.
 pub(super) fn begin(
     node: &Arc<Node>,
-    messages: Streaming<v1::AttachLeaseRequest>,
+    request: tonic::Request<Streaming<v1::AttachLeaseRequest>>,
 ) -> Result<Answers, Status> {
     let closing = node.closing.subscribe();
     if *closing.borrow() {
@@ -59,8 +60,9 @@ pub(super) fn begin(
         node.write_failed(WriteFailed::NotApplied { reason: NotProposed::Overloaded, message })
     })?;
     let (answers, taken) = mpsc::channel(1);
+    let (caller, messages) = (Caller::of(&request), request.into_inner());
     let stream = Stream { node: Arc::clone(node), messages, answers, closing, _permit: permit };
-    runtime::spawn(stream.run());
+    runtime::spawn(stream.run(caller));
     Ok(ReceiverStream::new(taken))
 }
 
@@ -97,12 +99,19 @@ struct Attached {
 }
 
 impl Stream {
-    async fn run(mut self) {
+    async fn run(mut self, caller: Option<Arc<Caller>>) {
         let first = match self.hear(Some(FIRST_MESSAGE_MAX)).await {
             Heard::Message(first) => first,
             Heard::Closing => return self.end(stopping(&self.node)).await,
             Heard::End | Heard::Break(_) => return,
         };
+        let deadline = || runtime::now() + FIRST_MESSAGE_MAX;
+        if let Some(check) =
+            Calls(Arc::clone(&self.node)).demand("AttachLease", caller, &first, deadline)
+            && let Err(status) = check.run().await
+        {
+            return self.end(status).await;
+        }
         let mut attached = match self.read(&first) {
             Ok(attached) => attached,
             Err(status) => return self.end(status).await,

@@ -2,20 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_machine::{Command, Reply, changesources, limits, masters, sessions};
+use holdfast_machine::{Command, Reply, changesources, limits, masters, sessions, trust};
 use holdfast_proto::v1;
 use holdfast_proto::v1::cluster_client::ClusterClient;
 use holdfast_proto::v1::cluster_server::Cluster as Service;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::access::caller::Caller;
 use super::header::deadline;
 use super::{Answered, Calls, foreign};
 use crate::leadership::Leader;
-use crate::members::{self, Joiner};
+use crate::members;
 use crate::raft::machine::applied_index;
+use crate::raft::network::Expected;
 use crate::raft::types::Member;
 use crate::store::sync;
 
@@ -35,7 +37,7 @@ impl Calls {
     }
 
     /// The leader, if it is another node and this call was not sent on already.
-    fn leader_elsewhere<T>(&self, request: &Request<T>) -> Option<Member> {
+    pub(super) fn leader_elsewhere<T>(&self, request: &Request<T>) -> Option<Member> {
         let Leader::Other(id) = self.0.lead.borrow().leader else { return None };
         if request.metadata().contains_key(FORWARDED) {
             None
@@ -45,14 +47,13 @@ impl Calls {
     }
 
     /// A connection to the leader's client port.
-    async fn dial(&self, leader: &Member) -> Result<ClusterClient<Channel>, Status> {
-        let unreachable = |error: tonic::transport::Error| {
-            let message = format!("reach the leader at {}: {error}", leader.client_endpoint);
-            self.0.change_refused(&members::Refused::Failed(message))
-        };
-        let endpoint = Endpoint::from_shared(format!("http://{}", leader.client_endpoint));
-        let channel = endpoint.map_err(unreachable)?.connect().await.map_err(unreachable)?;
-        Ok(ClusterClient::new(channel))
+    pub(super) async fn dial(&self, leader: &Member) -> Result<Channel, Status> {
+        let (peers, endpoint) = (&self.0.peers, &leader.client_endpoint);
+        peers.dialer().client(endpoint, Expected::Member(peers.roster())).await.map_err(|error| {
+            self.0.change_refused(&members::Refused::Failed(format!(
+                "reach the leader at {endpoint}: {error}"
+            )))
+        })
     }
 
     fn members(&self) -> Vec<v1::Member> {
@@ -96,8 +97,8 @@ impl Calls {
     }
 }
 
-/// Sends a call on to the leader, once.
-fn forwarded<T>(request: Request<T>) -> Request<T> {
+/// Sends a call on to the leader, once, with the token of its caller.
+pub(super) fn forwarded<T>(request: Request<T>) -> Request<T> {
     let (metadata, extensions, message) = request.into_parts();
     let mut request = Request::from_parts(metadata, extensions, message);
     request.metadata_mut().insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
@@ -114,7 +115,12 @@ impl Service for Calls {
             0 => limits::SESSION_IDLE_MS_DEFAULT,
             idle_ms => idle_ms,
         };
-        let open = sessions::Command::Open { idle_ms };
+        let open = match Caller::of(&request).as_deref().and_then(Caller::credential) {
+            Some(credential) => {
+                sessions::Command::OpenFor { idle_ms, owner: trust::id_of(&credential.hash) }
+            }
+            None => sessions::Command::Open { idle_ms },
+        };
         let Answered { reply, header } = self.session(&request, open).await?;
         let Reply::Session(sessions::Reply::Opened { session, idle_ms }) = reply else {
             return Err(foreign(&reply));
@@ -216,31 +222,7 @@ impl Service for Calls {
         &self,
         request: Request<v1::JoinRequest>,
     ) -> Result<Response<v1::JoinResponse>, Status> {
-        if let Some(leader) = self.leader_elsewhere(&request) {
-            return self.dial(&leader).await?.join(forwarded(request)).await;
-        }
-        let deadline = deadline(request.metadata());
-        let request = request.into_inner();
-        if request.incarnation == 0 {
-            return Err(self.0.bad_request("incarnation is missing".to_owned()));
-        }
-        let joiner = Joiner {
-            node_id: (request.node_id != 0).then_some(request.node_id),
-            member: Member {
-                peer_endpoint: request.peer_endpoint,
-                client_endpoint: request.client_endpoint,
-                incarnation: request.incarnation,
-                promote: !request.learner_only,
-                ..Member::default()
-            },
-        };
-        let joined = self.0.join(joiner, deadline).await;
-        let node_id = joined.map_err(|refused| self.0.change_refused(&refused))?;
-        Ok(Response::new(v1::JoinResponse {
-            header: Some(self.0.header_of(&self.0.applied.state())),
-            node_id,
-            cluster_id: self.0.peers.own().cluster_id.clone(),
-        }))
+        self.take_in(request).await
     }
 
     async fn remove_member(
@@ -248,11 +230,15 @@ impl Service for Calls {
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
         if let Some(leader) = self.leader_elsewhere(&request) {
-            return self.dial(&leader).await?.remove_member(forwarded(request)).await;
+            return ClusterClient::new(self.dial(&leader).await?)
+                .remove_member(forwarded(request))
+                .await;
         }
         let deadline = deadline(request.metadata());
         if let Some(heir) = self.0.make_way(request.get_ref().node_id, deadline).await {
-            return self.dial(&heir).await?.remove_member(forwarded(request)).await;
+            return ClusterClient::new(self.dial(&heir).await?)
+                .remove_member(forwarded(request))
+                .await;
         }
         let removed = self.0.remove(request.get_ref().node_id, deadline).await;
         removed.map_err(|refused| self.0.change_refused(&refused))?;
@@ -265,7 +251,9 @@ impl Service for Calls {
         request: Request<v1::MoveLeadRequest>,
     ) -> Result<Response<v1::MoveLeadResponse>, Status> {
         if let Some(leader) = self.leader_elsewhere(&request) {
-            return self.dial(&leader).await?.move_lead(forwarded(request)).await;
+            return ClusterClient::new(self.dial(&leader).await?)
+                .move_lead(forwarded(request))
+                .await;
         }
         let deadline = deadline(request.metadata());
         let to = request.get_ref().node_id;

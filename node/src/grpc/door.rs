@@ -15,10 +15,11 @@ use tonic::metadata::MetadataMap;
 use crate::node::Node;
 use crate::raft::network::{Peers, keys, number};
 use crate::raft::roster::{Caller, Start};
+use crate::security::Security;
 
 /// What is behind the peer port; clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct Door(Arc<Inner>);
+#[derive(Clone)]
+pub(crate) struct Door(Arc<Inner>, Arc<Security>);
 
 #[derive(Default)]
 struct Inner {
@@ -32,6 +33,14 @@ struct Inner {
 }
 
 impl Door {
+    pub(crate) fn new(security: Arc<Security>) -> Door {
+        Door(Arc::default(), security)
+    }
+
+    pub(crate) fn security(&self) -> &Arc<Security> {
+        &self.1
+    }
+
     /// What a node without a cluster says of itself.
     pub(crate) fn introduce(&self, incarnation: u64, nonce: u64) {
         *self.newcomer() = (incarnation, nonce);
@@ -71,7 +80,10 @@ impl Door {
     /// What is answered to a greeting, by whatever is behind the door by now.
     pub(super) fn answer(&self, greeting: &peer::HelloRequest) -> peer::HelloResponse {
         if let Some(peers) = self.0.peers.get() {
-            return peers.roster().answer(greeting);
+            return peer::HelloResponse {
+                key: self.security().key.clone(),
+                ..peers.roster().answer(greeting)
+            };
         }
         let (incarnation, nonce) = *self.newcomer();
         peer::HelloResponse { incarnation, nonce, level: level::KNOWN, ..Default::default() }

@@ -31,7 +31,7 @@ impl Service for Calls {
         &self,
         request: Request<Streaming<v1::AttachLeaseRequest>>,
     ) -> Result<Response<attach::Answers>, Status> {
-        Ok(Response::new(attach::begin(&self.0, request.into_inner())?))
+        Ok(Response::new(attach::begin(&self.0, request)?))
     }
 
     async fn find_master_id(

@@ -2,6 +2,7 @@
 //!
 //! Each connector has one file. The API and the log are separate formats; they meet here only.
 
+pub(crate) mod access;
 mod attach;
 mod backups;
 mod changesources;
@@ -12,6 +13,7 @@ mod export;
 mod feed;
 mod header;
 mod health;
+pub(crate) mod join;
 mod locks;
 mod masters;
 mod objects;
@@ -22,6 +24,7 @@ mod state;
 mod status;
 mod stm;
 mod succession;
+mod trust;
 mod unary;
 mod upload;
 mod watch;
@@ -34,6 +37,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Status, service::Routes};
 
 use crate::node::Node;
+use access::guard::Guarded;
 
 /// The namespace of a call that names none.
 const NAMESPACE_DEFAULT: &str = "default";
@@ -45,28 +49,38 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .build_v1()
         .expect("the descriptor set was compiled with this binary");
     let calls = Calls(Arc::clone(node));
+    let guarded = || Guarded(calls.clone());
     let routes = Routes::new(health::service(node))
         .add_service(reflection)
-        .add_service(v1::state_server::StateServer::new(calls.clone()))
-        .add_service(v1::masters_server::MastersServer::new(calls.clone()))
-        .add_service(v1::change_sources_server::ChangeSourcesServer::new(calls.clone()))
-        .add_service(v1::locks_server::LocksServer::new(calls.clone()))
-        .add_service(v1::backups_server::BackupsServer::new(calls.clone()))
-        .add_service(v1::cluster_server::ClusterServer::new(calls.clone()))
-        .add_service(v1::objects_server::ObjectsServer::new(calls.clone()))
+        .add_service(v1::state_server::StateServer::new(guarded()))
+        .add_service(v1::masters_server::MastersServer::new(guarded()))
+        .add_service(v1::change_sources_server::ChangeSourcesServer::new(guarded()))
+        .add_service(v1::locks_server::LocksServer::new(guarded()))
+        .add_service(v1::backups_server::BackupsServer::new(guarded()))
+        .add_service(v1::cluster_server::ClusterServer::new(guarded()))
+        .add_service(v1::objects_server::ObjectsServer::new(guarded()))
         .add_service(
-            v1::stm_server::StmServer::new(calls.clone())
+            v1::stm_server::StmServer::new(guarded())
                 .max_decoding_message_size(stm::REQUEST_BYTES_MAX),
         )
-        .add_service(v1::pipeline_server::PipelineServer::new(calls.clone()))
-        .add_service(v1::watch_server::WatchServer::new(watch::Watches::new(calls)))
+        .add_service(v1::pipeline_server::PipelineServer::new(guarded()))
+        .add_service(v1::watch_server::WatchServer::new(Guarded(watch::Watches::new(
+            calls.clone(),
+        ))))
+        .add_service(v1::trust_server::TrustServer::new(guarded()))
         .prepare();
     own_cluster::only(routes, node)
 }
 
 /// The implementation of every service: each in its own file.
 #[derive(Clone)]
-struct Calls(Arc<Node>);
+pub(crate) struct Calls(pub(crate) Arc<Node>);
+
+impl AsRef<Calls> for Calls {
+    fn as_ref(&self) -> &Calls {
+        self
+    }
+}
 
 /// A reply, with the header that goes with it.
 struct Answered {

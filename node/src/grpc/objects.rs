@@ -160,8 +160,7 @@ impl Service for Calls {
         &self,
         request: Request<Streaming<v1::UploadRequest>>,
     ) -> Result<Response<Answers>, Status> {
-        let (metadata, _, messages) = request.into_parts();
-        Ok(Response::new(self.take_upload(metadata, messages)))
+        Ok(Response::new(self.take_upload(request)))
     }
 
     async fn commit_upload(

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::{HeaderValue, Response as HttpResponse};
-use axum::middleware::map_response;
+use axum::middleware::{from_fn_with_state, map_response};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use holdfast_proto::peer;
@@ -23,6 +23,7 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::access::peers::{self as access, Stranger};
 use super::door::{self, Door};
 use super::succession::Succession;
 use crate::alarm;
@@ -45,6 +46,7 @@ pub(crate) fn peer_routes(door: &Door) -> Routes {
     let service = PeerServer::new(calls)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let members_only = from_fn_with_state(door.clone(), access::check);
     let door = door.clone();
     let sign = move |mut response: HttpResponse<axum::body::Body>| {
         if let Some(peers) = door.peers() {
@@ -54,7 +56,9 @@ pub(crate) fn peer_routes(door: &Door) -> Routes {
         }
         std::future::ready(response)
     };
-    Routes::from(Routes::new(service).into_axum_router().layer(map_response(sign)))
+    Routes::from(
+        Routes::new(service).into_axum_router().layer(map_response(sign)).layer(members_only),
+    )
 }
 
 #[derive(Clone)]
@@ -169,6 +173,9 @@ impl Peer for PeerCalls {
         request: Request<peer::HelloRequest>,
     ) -> Result<Response<peer::HelloResponse>, Status> {
         let answer = self.door.answer(request.get_ref());
+        if let Some(stranger) = request.extensions().get::<Stranger>() {
+            return stranger.answer(request.get_ref(), answer).map(Response::new);
+        }
         let (metadata, _, greeting) = request.into_parts();
         self.met(&metadata, greeting)?;
         Ok(Response::new(answer))
@@ -267,10 +274,8 @@ impl Peer for PeerCalls {
                 }
                 (Some(Frame::Body(bytes)), Some(_)) => {
                     let mut taking = received.take().expect("matched above");
-                    let taken = runtime::background(move || {
-                        taking.body(&bytes)?;
-                        Ok(taking)
-                    });
+                    // Not in the background: on a busy machine, each body would wait for a turn.
+                    let taken = runtime::blocking(move || taking.body(&bytes).map(|()| taking));
                     received = Some(taken.await.map_err(failed)?);
                 }
                 (Some(Frame::End(end)), Some(_)) => {

@@ -12,6 +12,7 @@
 //! - Every call that was taken out is answered, unless the stream breaks.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt as _};
@@ -20,6 +21,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Calls;
+use super::access::caller::Caller;
 use super::header;
 use super::unary::{self, Call, Outcome};
 
@@ -41,6 +43,7 @@ impl v1::pipeline_server::Pipeline for Calls {
         let mut closing = self.0.closing.subscribe();
         let exchange = Exchange {
             calls: self.clone(),
+            caller: Caller::of(&request),
             requests: request.into_inner(),
             waiting: VecDeque::new(),
             running: FuturesUnordered::new(),
@@ -55,6 +58,8 @@ impl v1::pipeline_server::Pipeline for Calls {
 /// One stream.
 struct Exchange {
     calls: Calls,
+    /// Who opened the stream, and so makes each of its calls.
+    caller: Option<Arc<Caller>>,
     requests: Streaming<v1::ExchangeRequest>,
     /// Taken in, and not begun.
     waiting: VecDeque<v1::PipedCall>,
@@ -93,7 +98,7 @@ impl Exchange {
     fn begin(&mut self) {
         while self.running.len() < CALLS_MAX {
             let Some(call) = self.waiting.pop_front() else { return };
-            self.running.push(answer(self.calls.clone(), call).boxed());
+            self.running.push(answer(self.calls.clone(), self.caller.clone(), call).boxed());
         }
     }
 
@@ -111,9 +116,9 @@ impl Exchange {
     }
 }
 
-async fn answer(calls: Calls, call: v1::PipedCall) -> v1::PipedAnswer {
+async fn answer(calls: Calls, caller: Option<Arc<Caller>>, call: v1::PipedCall) -> v1::PipedAnswer {
     let v1::PipedCall { id, method, timeout_ms, message } = call;
-    match carry_out(calls, &method, timeout_ms, message).await {
+    match carry_out(calls, caller, &method, timeout_ms, message).await {
         Ok(message) => {
             v1::PipedAnswer { id, code: 0, message, error: String::new(), details: Vec::new() }
         }
@@ -127,7 +132,13 @@ async fn answer(calls: Calls, call: v1::PipedCall) -> v1::PipedAnswer {
     }
 }
 
-async fn carry_out(calls: Calls, method: &str, timeout_ms: u64, message: Vec<u8>) -> Outcome {
+async fn carry_out(
+    calls: Calls,
+    caller: Option<Arc<Caller>>,
+    method: &str,
+    timeout_ms: u64,
+    message: Vec<u8>,
+) -> Outcome {
     let handler = unary::handler(method).ok_or_else(|| {
         Status::unimplemented(format!("{method:?} is not a unary method of this node"))
     })?;
@@ -135,7 +146,7 @@ async fn carry_out(calls: Calls, method: &str, timeout_ms: u64, message: Vec<u8>
     if timeout_ms > 0 {
         header::set_timeout(&mut metadata, timeout_ms);
     }
-    let answer = handler(calls, Call { metadata, message }).await?;
+    let answer = handler(calls, Call { metadata, caller, message }).await?;
     if answer.len() > RESPONSE_BYTES_MAX {
         let message = "the response is too large for a pipeline; make this call on its own";
         return Err(Status::resource_exhausted(message));

@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 
+use holdfast_machine::trust::Denial;
 use holdfast_machine::{Reach, Refusal, RefusalKind};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -96,6 +97,42 @@ impl Node {
             fields: Vec::new(),
         };
         self.status_here(failure)
+    }
+
+    /// The status of a call that is refused before it reaches the state machine.
+    pub(super) fn rejected(&self, code: Code, reason: &'static str, message: String) -> Status {
+        self.status_here(Failure {
+            code,
+            reason,
+            message,
+            applied: Applied::of(code),
+            fields: Vec::new(),
+        })
+    }
+
+    /// The status of a write in the session of another credential. A client whose credential file was replaced
+    /// then opens a new session.
+    pub(super) fn foreign_session(&self, message: String) -> Status {
+        let (code, reason, applied) =
+            (Code::PermissionDenied, "UNKNOWN_SESSION", Applied::No(Reach::Forgotten));
+        self.status_here(Failure { code, reason, message, applied, fields: Vec::new() })
+    }
+
+    pub(super) fn denied(&self, denial: &Denial) -> Status {
+        let (code, reason) = match denial {
+            Denial::NotSecured => (Code::FailedPrecondition, "NOT_SECURED"),
+            Denial::AlreadySecured => (Code::FailedPrecondition, "ALREADY_SECURED"),
+            Denial::BadName | Denial::BadNamespaces => (Code::InvalidArgument, "BAD_REQUEST"),
+            Denial::Exists(_) => (Code::AlreadyExists, "CREDENTIAL_EXISTS"),
+            Denial::TooMany => (Code::ResourceExhausted, "TOO_MANY_CREDENTIALS"),
+            Denial::LastAdmin(_) => (Code::FailedPrecondition, "LAST_ADMIN"),
+            Denial::NotRenewed(_) => (Code::FailedPrecondition, "NOT_RENEWED"),
+            Denial::UnknownInvitation => (Code::NotFound, "UNKNOWN_INVITATION"),
+            Denial::Used | Denial::Expired | Denial::Revoked => {
+                (Code::PermissionDenied, "NOT_INVITED")
+            }
+        };
+        self.rejected(code, reason, denial.to_string())
     }
 
     /// The status of a call that names a cluster other than this node's.
@@ -208,6 +245,8 @@ impl Node {
             members::Refused::EndpointTaken { .. }
             | members::Refused::OtherThere { .. }
             | members::Refused::OldRelease(_) => (Code::FailedPrecondition, "BAD_REQUEST"),
+            members::Refused::NotInvited => (Code::PermissionDenied, "NOT_INVITED"),
+            members::Refused::Away(_) => (Code::FailedPrecondition, "MEMBER_AWAY"),
             members::Refused::NotThere(_) => (Code::Unavailable, "JOINER_UNREACHABLE"),
             members::Refused::Failed(_) => (Code::Unavailable, "CHANGE_FAILED"),
         };
@@ -225,6 +264,8 @@ impl Node {
             | members::Refused::EndpointTaken { .. }
             | members::Refused::OtherThere { .. }
             | members::Refused::NotThere(_)
+            | members::Refused::NotInvited
+            | members::Refused::Away(_)
             | members::Refused::OldRelease(_) => Applied::of(code),
         };
         let message = refused.to_string();
@@ -333,6 +374,18 @@ impl Node {
         let details = ErrorDetails::with_error_info(failure.reason, DOMAIN, metadata);
         Status::with_error_details(failure.code, failure.message, details)
     }
+}
+
+/// The status for a caller that has not proved who it is. It tells nothing about the cluster.
+pub(super) fn to_stranger(code: Code, reason: &str, message: &str) -> Status {
+    let reach = if code == Code::Unavailable { "node" } else { "copy" };
+    let metadata = [("applied", "no"), ("reach", reach)]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    Status::with_error_details(
+        code,
+        message,
+        ErrorDetails::with_error_info(reason, DOMAIN, metadata),
+    )
 }
 
 /// What a refusal for want of room says, in bytes.

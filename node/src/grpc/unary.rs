@@ -1,5 +1,7 @@
 //! The unary calls of the API by their names, for callers that do not send HTTP requests.
 
+use std::sync::Arc;
+
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_proto::v1;
@@ -7,7 +9,8 @@ use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
-use super::Calls;
+use super::access::caller::Caller;
+use super::{Calls, Guarded};
 
 /// An encoded response.
 pub(super) type Outcome = Result<Vec<u8>, Status>;
@@ -15,6 +18,7 @@ pub(super) type Outcome = Result<Vec<u8>, Status>;
 /// A call as it arrives.
 pub(super) struct Call {
     pub(super) metadata: MetadataMap,
+    pub(super) caller: Option<Arc<Caller>>,
     /// An encoded request.
     pub(super) message: Vec<u8>,
 }
@@ -43,7 +47,8 @@ pub(super) fn handler(path: &str) -> Option<Handler> {
 }
 
 /// A method of a service, as tonic declares it.
-type Method<Q, A> = for<'a> fn(&'a Calls, Request<Q>) -> BoxFuture<'a, Result<Response<A>, Status>>;
+type Method<Q, A> =
+    for<'a> fn(&'a Guarded<Calls>, Request<Q>) -> BoxFuture<'a, Result<Response<A>, Status>>;
 
 fn unary<Q: Message + Default + 'static, A: Message + 'static>(
     calls: Calls,
@@ -51,11 +56,14 @@ fn unary<Q: Message + Default + 'static, A: Message + 'static>(
     method: Method<Q, A>,
 ) -> BoxFuture<'static, Outcome> {
     async move {
-        let Call { metadata, message } = call;
+        let Call { metadata, caller, message } = call;
         // The code that tonic uses.
         let request = Q::decode(&*message).map_err(|error| Status::internal(error.to_string()))?;
-        let request = Request::from_parts(metadata, Extensions::default(), request);
-        Ok(method(&calls, request).await?.into_inner().encode_to_vec())
+        let mut request = Request::from_parts(metadata, Extensions::default(), request);
+        if let Some(caller) = caller {
+            request.extensions_mut().insert(caller);
+        }
+        Ok(method(&Guarded(calls), request).await?.into_inner().encode_to_vec())
     }
     .boxed()
 }

@@ -8,6 +8,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
@@ -20,6 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
+use super::access::caller::Caller;
 use super::objects::staged;
 use super::{Calls, foreign, header, namespace};
 use crate::runtime;
@@ -50,13 +52,14 @@ impl Calls {
     /// Stages what comes.
     pub(super) fn take_upload(
         &self,
-        metadata: MetadataMap,
-        messages: Streaming<v1::UploadRequest>,
+        request: tonic::Request<Streaming<v1::UploadRequest>>,
     ) -> Answers {
+        let caller = Caller::of(&request);
+        let (metadata, _, messages) = request.into_parts();
         let (answers, taken) = mpsc::channel(ANSWERS_AHEAD);
         let calls = self.clone();
         runtime::spawn(async move {
-            if let Err(status) = calls.stage_all(&metadata, messages, &answers).await {
+            if let Err(status) = calls.stage_all(&metadata, caller, messages, &answers).await {
                 // Gone with its stream: nobody is there to read it.
                 let _ = answers.send(Err(status)).await;
             }
@@ -67,6 +70,7 @@ impl Calls {
     async fn stage_all(
         &self,
         metadata: &MetadataMap,
+        caller: Option<Arc<Caller>>,
         mut messages: Streaming<v1::UploadRequest>,
         answers: &mpsc::Sender<Result<v1::UploadResponse, Status>>,
     ) -> Result<(), Status> {
@@ -90,6 +94,10 @@ impl Calls {
                 message = messages.message(), if is_open => match message? {
                     None => has_ended = true,
                     Some(message) => {
+                        let deadline = || header::deadline(metadata);
+                        if let Some(check) = self.demand("Upload", caller.clone(), &message, deadline) {
+                            check.run().await?;
+                        }
                         let message = read(message).map_err(|error| self.0.bad_request(error))?;
                         if matches!(message.command, Command::StageObjects { .. }) {
                             held = Some(message);

@@ -17,9 +17,9 @@ use holdfast_machine::{Event, Fault, changesources, locks, masters, objects, stm
 use holdfast_proto::v1;
 use holdfast_proto::v1::watch_server::Watch as Service;
 use tokio::sync::{mpsc, oneshot};
-use tonic::transport::server::TcpConnectInfo;
 use tonic::{Request, Response, Status};
 
+use super::access::link::Link;
 use super::status::WatchEnded;
 use super::{Calls, namespace};
 use crate::node::Node;
@@ -45,6 +45,12 @@ pub(super) struct Watches {
     calls: Calls,
     /// How many watches each connection has.
     open: Arc<Mutex<HashMap<SocketAddr, usize>>>,
+}
+
+impl AsRef<Calls> for Watches {
+    fn as_ref(&self) -> &Calls {
+        &self.calls
+    }
 }
 
 impl Watches {
@@ -89,8 +95,7 @@ impl Service for Watches {
         &self,
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Responses>, Status> {
-        let connection = request.extensions().get::<TcpConnectInfo>();
-        let connection = connection.and_then(TcpConnectInfo::remote_addr);
+        let connection = request.extensions().get::<Arc<Link>>().map(|link| link.remote);
         let (metadata, _, request) = request.into_parts();
         let node = &self.calls.0;
         let filter = Filter::read(request.namespace, request.filters)

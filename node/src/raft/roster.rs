@@ -16,6 +16,8 @@
 //! What nobody can see is a disk that was put back in place while those who heard from the node are
 //! away (docs/operations.md).
 
+mod keys;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -40,6 +42,8 @@ pub(crate) struct Roster {
     own: Own,
     dir: DataDir,
     known: RwLock<BTreeMap<u64, Known>>,
+    /// The keys of members, as others have told them.
+    vouched: Mutex<keys::Vouched>,
     /// How far the log went when this process opened it.
     began_at: OnceLock<peer::Progress>,
     /// The applied state, which says who was removed.
@@ -159,6 +163,7 @@ impl Roster {
             own,
             dir,
             known: RwLock::default(),
+            vouched: Mutex::default(),
             began_at: OnceLock::new(),
             applied: OnceLock::new(),
             is_strict: AtomicBool::new(false),
@@ -350,6 +355,7 @@ impl Roster {
         let whereabouts = |(id, known): (&u64, &Known)| peer::Whereabouts {
             node_id: *id,
             incarnation: known.member.incarnation,
+            key: known.member.key.clone(),
             peer_endpoint: match known.elsewhere.first() {
                 Some(endpoint) => endpoint.clone(),
                 None => known.member.peer_endpoint.clone(),
@@ -370,6 +376,8 @@ impl Roster {
             heard: if is_ours { self.heard(from.node_id) } else { None },
             members,
             removed: is_ours && self.removed().contains(&from.node_id),
+            removed_ids: self.removed().into_iter().filter(|_| is_ours).collect(),
+            key: String::new(),
         }
     }
 

@@ -4,6 +4,7 @@
 //! to disk and over the wire. One leader a term (as in the Raft paper), so that a term names its
 //! leader.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -46,6 +47,7 @@ pub(crate) struct Replies(pub(crate) Vec<Response>);
 
 /// What the cluster knows of one of its nodes; part of the replicated membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredMember", into = "StoredMember")]
 pub(crate) struct Member {
     /// Where other nodes reach it, host:port.
     pub(crate) peer_endpoint: String,
@@ -57,7 +59,30 @@ pub(crate) struct Member {
     pub(crate) promote: bool,
     /// Ids of nodes that were removed from the cluster, so that none is given out again. Kept with
     /// one member or another; the union over all members counts.
-    pub(crate) removed: std::collections::BTreeSet<u64>,
+    pub(crate) removed: BTreeSet<u64>,
+    /// The fingerprint of its key, by which a secured cluster knows it; empty in other clusters.
+    pub(crate) key: String,
+}
+
+/// A member as commit ea948bb encodes it. bincode cannot add a field, so a key follows the peer endpoint and a `#`.
+type StoredMember = (String, String, u64, bool, BTreeSet<u64>);
+
+impl From<Member> for StoredMember {
+    fn from(member: Member) -> StoredMember {
+        let Member { peer_endpoint, client_endpoint, incarnation, promote, removed, key } = member;
+        let peer = if key.is_empty() { peer_endpoint } else { format!("{peer_endpoint}#{key}") };
+        (peer, client_endpoint, incarnation, promote, removed)
+    }
+}
+
+impl From<StoredMember> for Member {
+    fn from((peer, client_endpoint, incarnation, promote, removed): StoredMember) -> Member {
+        // Every endpoint ends with a port.
+        let parts = peer.rsplit_once('#').filter(|(_, key)| !key.contains(':'));
+        let (peer_endpoint, key) = parts.unwrap_or((&peer, ""));
+        let (peer_endpoint, key) = (peer_endpoint.to_owned(), key.to_owned());
+        Member { peer_endpoint, client_endpoint, incarnation, promote, removed, key }
+    }
 }
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, super::machine::StateMachine>;

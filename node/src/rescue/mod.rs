@@ -50,7 +50,7 @@ pub fn restore(file: &Path, data_dir: &Path) -> Result<(Head, Founded), ServeErr
     if Head::of(&head.cluster_id, &state, head.unix_ms) != head {
         return Err(failed(damaged("its state has another digest than its head")));
     }
-    let origin = Origin { unix_ms: head.unix_ms, replaces: None };
+    let origin = Origin { unix_ms: head.unix_ms, replaces: None, key: None };
     let founded = target.found(state, origin, |put| reader.bodies(put).map_err(failed))?;
     Ok((head, founded))
 }

@@ -12,15 +12,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::{fs, io};
 
-use holdfast_machine::{State, Succession, objects};
+use holdfast_machine::{State, Succession, objects, trust};
 use uuid::{Builder, Uuid};
 
 use crate::raft::codec;
 use crate::raft::machine::snapshot_meta;
 use crate::raft::types::{Member, Membership, Vote};
 use crate::runtime;
+use crate::security::{Security, certificates};
 use crate::serve::ServeError;
-use crate::store::{Building, DataDir, Done, Identity, LogStore, Place, StateStore};
+use crate::store::{
+    Building, DataDir, Done, Identity, LogStore, Network, Place, StateStore, TrustFile,
+};
 
 const NODE_ID: u64 = 1;
 /// A directory with only these names is empty: a file system's own, and those that a refused start leaves.
@@ -37,15 +40,18 @@ pub struct Founded {
     pub revision: u64,
     /// The data directory, absolute.
     pub data_dir: PathBuf,
+    /// Whether it has the CA and the credentials of the old cluster.
+    pub is_secured: bool,
 }
 
 /// Where a state comes from.
-#[derive(Clone, Copy)]
 pub(super) struct Origin {
     /// The latest time that it knows of, in milliseconds since 1970.
     pub(super) unix_ms: u64,
     /// The cluster that nodes and clients are to refuse once they meet the new one.
     pub(super) replaces: Option<Uuid>,
+    /// The key of the survivor. Old nodes of a secured cluster believe only a key that they know.
+    pub(super) key: Option<Vec<u8>>,
 }
 
 /// Takes a body of the old state.
@@ -76,7 +82,9 @@ impl Target {
         let failed = |error: io::Error| unwritable(dir.path(), &error);
         // 0 means "none" on the wire.
         let incarnation = rand::random::<u64>() | 1;
-        let members = &members(incarnation).map_err(failed)?;
+        let is_secured = trust::authority(&old).map_err(|fault| inconsistent(&fault))?.is_some();
+        let key = if is_secured { self.secure(origin.key)? } else { String::new() };
+        let members = &members(incarnation, key).map_err(failed)?;
         let succession = Succession { floor, random: rand::random(), wall_ms, members };
         let state = old.into_successor(succession).map_err(|fault| inconsistent(&fault))?;
         if let Some(broken) = state.audit().map_err(|fault| inconsistent(&fault))?.first() {
@@ -96,7 +104,22 @@ impl Target {
             place: Place::default(),
         })?;
         let (cluster_id, revision) = (cluster_id.to_string(), state.header().revision);
-        Ok(Founded { cluster_id, revision, data_dir: dir.path().to_owned() })
+        Ok(Founded { cluster_id, revision, data_dir: dir.path().to_owned(), is_secured })
+    }
+
+    /// Gives the node a key, and returns its fingerprint. The admin's file may be lost with the old disks, so the
+    /// first start adds an admin.
+    fn secure(&self, key: Option<Vec<u8>>) -> Result<String, ServeError> {
+        let key = key.unwrap_or_else(certificates::new_key);
+        let trust = TrustFile {
+            network: Network::Secured,
+            key,
+            owes_admin: true,
+            members: BTreeMap::new(),
+        };
+        let security = Security::new(trust, None, false).map_err(|error| inconsistent(&error))?;
+        security.save(&self.0)?;
+        Ok(security.key)
     }
 
     /// Keeps the bodies that the new state names; those of unfinished uploads are gone.
@@ -150,8 +173,8 @@ fn floor(now_ms: u64, origin_ms: u64, revision: u64) -> Result<u64, ServeError> 
     Ok(floor)
 }
 
-fn members(incarnation: u64) -> io::Result<bytes::Bytes> {
-    let member = Member { incarnation, promote: true, ..Member::default() };
+fn members(incarnation: u64, key: String) -> io::Result<bytes::Bytes> {
+    let member = Member { incarnation, key, promote: true, ..Member::default() };
     let members =
         Membership::new(vec![BTreeSet::from([NODE_ID])], BTreeMap::from([(NODE_ID, member)]));
     Ok(codec::encode(&members.map_err(io::Error::other)?))

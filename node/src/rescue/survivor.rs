@@ -141,8 +141,13 @@ impl Survivor {
     /// As [`restore`](super::restore).
     pub fn recover(self, into: &Path) -> Result<Founded, ServeError> {
         let state = &self.replayed.state;
-        let origin =
-            Origin { unix_ms: self.survey.unix_ms.unwrap_or(0), replaces: Some(self.cluster_id) };
+        // A damaged key must not prevent the recovery; the new node then gets a new one.
+        let key = self.dir.trust().ok().flatten().map(|trust| trust.key);
+        let origin = Origin {
+            unix_ms: self.survey.unix_ms.unwrap_or(0),
+            replaces: Some(self.cluster_id),
+            key,
+        };
         let founded = Target::take(into)?.found(state.clone(), origin, |put| {
             objects::chunks(state)
                 .try_for_each(|chunk| put(&self.body(&chunk.map_err(io::Error::other)?.0.0)?))

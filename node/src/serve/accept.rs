@@ -18,12 +18,15 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
+use holdfast_proto::tls::Transport;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::transport::server::{Connected, TcpConnectInfo};
+use tonic::transport::server::Connected;
 
+use super::handshake::{Handshakes, Port};
+use crate::grpc::access::link::Link;
 use crate::runtime::{self, Instant};
 
 /// Descriptors that clients never get. An idle node has 20 open; a snapshot on its way in, stored
@@ -46,15 +49,25 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(super) type Incoming = BoxStream<'static, io::Result<Connection>>;
 
 /// Connections of clients, as many as the descriptor limit of this process allows.
-pub(super) fn clients(listener: TcpListener) -> Incoming {
+pub(super) fn clients(listener: TcpListener, handshakes: Handshakes) -> Incoming {
     let help = "raise the limit of open files (LimitNOFILE= in the unit, or ulimit -n)";
-    incoming(listener, Gate::new("client", clients_max(descriptors()), help))
+    incoming(
+        listener,
+        Gate::new("client", clients_max(descriptors()), help),
+        handshakes,
+        Port::Client,
+    )
 }
 
 /// Connections of other nodes.
-pub(super) fn peers(listener: TcpListener) -> Incoming {
+pub(super) fn peers(listener: TcpListener, handshakes: Handshakes) -> Incoming {
     let help = "find out who else connects to the peer port";
-    incoming(listener, Gate::new("peer", PEERS_MAX.min(descriptors() / 4), help))
+    incoming(
+        listener,
+        Gate::new("peer", PEERS_MAX.min(descriptors() / 4), help),
+        handshakes,
+        Port::Peer,
+    )
 }
 
 /// How many descriptors this process may have open.
@@ -69,12 +82,15 @@ fn clients_max(descriptors: usize) -> usize {
     descriptors.saturating_sub(RESERVED).max(descriptors / 2)
 }
 
-fn incoming(listener: TcpListener, gate: Gate) -> Incoming {
+fn incoming(listener: TcpListener, gate: Gate, handshakes: Handshakes, port: Port) -> Incoming {
     let accepted = stream::unfold((listener, gate), |(listener, mut gate)| async move {
         let connection = gate.next(&listener).await;
-        Some((Ok(connection), (listener, gate)))
+        Some((connection, (listener, gate)))
     });
-    accepted.boxed()
+    let opening = accepted
+        .map(move |(stream, place)| Connection::open(stream, place, handshakes.clone(), port));
+    // The gate limits their number.
+    opening.buffer_unordered(usize::MAX).filter_map(std::future::ready).map(Ok).boxed()
 }
 
 /// Lets connections in up to a limit.
@@ -94,12 +110,12 @@ impl Gate {
         Gate { who, max, help, free: Arc::new(Semaphore::new(max)), logged: None }
     }
 
-    async fn next(&mut self, listener: &TcpListener) -> Connection {
+    async fn next(&mut self, listener: &TcpListener) -> (TcpStream, OwnedSemaphorePermit) {
         let (who, max, help) = (self.who, self.max, self.help);
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => match Arc::clone(&self.free).try_acquire_owned() {
-                    Ok(place) => return Connection::new(stream, place),
+                    Ok(place) => return (stream, place),
                     Err(_) => self.log(|| {
                         format!(
                             "{max} {who} connections are open (the limit); new ones are closed; {help}"
@@ -126,7 +142,8 @@ impl Gate {
 
 /// A connection that counts towards a limit until it is closed.
 pub(super) struct Connection {
-    stream: TcpStream,
+    stream: Box<dyn Transport>,
+    link: Arc<Link>,
     /// `None` once it speaks HTTP/2.
     opening: Option<Opening>,
     _place: OwnedSemaphorePermit,
@@ -144,7 +161,9 @@ struct Opening {
 impl Opening {
     fn new() -> Opening {
         let deadline = runtime::now() + OPENING_MAX;
-        Opening { missing: Some(PREFACE), deadline, timer: Box::pin(runtime::sleep(OPENING_MAX)) }
+        let timer =
+            async move { runtime::sleep(deadline.saturating_duration_since(runtime::now())).await };
+        Opening { missing: Some(PREFACE), deadline, timer: Box::pin(timer) }
     }
 
     /// Whether the preface is complete with these bytes.
@@ -161,19 +180,30 @@ impl Opening {
 }
 
 impl Connection {
-    fn new(stream: TcpStream, place: OwnedSemaphorePermit) -> Connection {
+    async fn open(
+        stream: TcpStream,
+        place: OwnedSemaphorePermit,
+        handshakes: Handshakes,
+        port: Port,
+    ) -> Option<Connection> {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "a connection collects small packets");
         }
-        Connection { stream, opening: Some(Opening::new()), _place: place }
+        let opening = Opening::new();
+        let (stream, link) =
+            runtime::until(opening.deadline, handshakes.open(port, stream)).await??;
+        Some(Connection { stream, link, opening: Some(opening), _place: place })
     }
 
     /// Does something with the stream; an error if that has to wait and the connection is overdue.
     fn poll<T>(
         &mut self,
         cx: &mut Context<'_>,
-        act: impl FnOnce(Pin<&mut TcpStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+        act: impl FnOnce(Pin<&mut Box<dyn Transport>>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
+        if self.link.is_cut(cx.waker()) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let done = act(Pin::new(&mut self.stream), cx);
         if done.is_pending()
             && let Some(opening) = &mut self.opening
@@ -232,10 +262,10 @@ impl AsyncWrite for Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = TcpConnectInfo;
+    type ConnectInfo = Arc<Link>;
 
-    fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.connect_info()
+    fn connect_info(&self) -> Arc<Link> {
+        Arc::clone(&self.link)
     }
 }
 

@@ -2,7 +2,8 @@
 
 use holdfast_proto::v1;
 
-use super::identity::{Asked, Established, ask};
+use super::identity::Established;
+use super::join::{Asked, Asking};
 use super::{Endpoints, ServeError};
 use crate::node::Node;
 use crate::standing::Unfit;
@@ -10,6 +11,8 @@ use crate::whereabouts;
 
 /// Runs until the cluster refuses this node for good.
 pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoints) -> ServeError {
+    let asking =
+        Asking { dialer: node.peers.dialer(), line: None, roster: Some(node.peers.roster()) };
     loop {
         let news = match whereabouts::news(node, &endpoints.client, &endpoints.peer).await {
             Ok(news) => news,
@@ -26,7 +29,7 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
         told.extend(news.others);
         // A node that leads takes its own word.
         told.push(endpoints.client.clone());
-        match ask(Some(&identity.own.cluster_id), &told, &request).await {
+        match asking.ask(&told, &request).await {
             Ok(_) if !news.is_recorded => {
                 tracing::info!("the cluster has recorded the new address {}", endpoints.peer);
             }

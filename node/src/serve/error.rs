@@ -120,7 +120,7 @@ impl ServeError {
         let what = "this node was removed from its cluster";
         let cause = "the other nodes continue without it, and node ids are never reused";
         let help =
-            "to add the machine again, start the node with an empty data directory and --join";
+            "to add the machine again, use an empty data directory, and a new join line or --join";
         ServeError::new("removed", what, cause, help)
     }
 

@@ -1,4 +1,4 @@
-//! What is served over plain HTTP beside gRPC, on the clients' port: `/livez`, `/readyz` and
+//! What is served over HTTP beside gRPC, on the clients' port: `/livez`, `/readyz` and
 //! `/metrics`.
 //!
 //! Pages are for probes and scrapers, which come a few times a minute: each HTTP/1 connection ends
@@ -11,6 +11,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::{CONNECTION, CONTENT_TYPE};
 use axum::http::{HeaderValue, Response, StatusCode, Version};
+use axum::middleware::{self, Next};
 use axum::routing::get;
 use tonic::service::Routes;
 
@@ -31,7 +32,10 @@ pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
         .method_not_allowed_fallback(only_get)
         .with_state(Pages { node: Arc::clone(node), metrics: Arc::new(Metrics::new(node)) });
     let routes = grpc::client_routes(node).into_axum_router();
-    Routes::from(routes.merge(pages).fallback(nowhere))
+    let identify = middleware::from_fn_with_state(Arc::clone(node), grpc::access::caller::identify);
+    Routes::from(
+        routes.merge(pages).fallback(nowhere).layer(identify).layer(middleware::from_fn(close)),
+    )
 }
 
 #[derive(Clone)]
@@ -41,40 +45,38 @@ struct Pages {
 }
 
 /// Whether the process is worth keeping: it answers, and has not decided to stop.
-async fn livez(State(pages): State<Pages>, request: Request) -> Response<Body> {
+async fn livez(State(pages): State<Pages>) -> Response<Body> {
     let stops = pages.node.stop_reason.borrow().clone();
     match stops {
-        None => page(&request, StatusCode::OK, TEXT, "alive\n".to_owned()),
+        None => page(StatusCode::OK, TEXT, "alive\n".to_owned()),
         Some(reason) => {
             let text = format!("not alive: this node is stopping: {reason}\n");
-            page(&request, StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
+            page(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
         }
     }
 }
 
 /// Whether calls can be sent here.
-async fn readyz(State(pages): State<Pages>, request: Request) -> Response<Body> {
+async fn readyz(State(pages): State<Pages>) -> Response<Body> {
     match pages.node.readiness() {
-        Ok(ready) => page(&request, StatusCode::OK, TEXT, format!("ready: {ready}\n")),
-        Err(why) => {
-            page(&request, StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {why}\n"))
-        }
+        Ok(ready) => page(StatusCode::OK, TEXT, format!("ready: {ready}\n")),
+        Err(why) => page(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {why}\n")),
     }
 }
 
-async fn metrics(State(pages): State<Pages>, request: Request) -> Response<Body> {
+async fn metrics(State(pages): State<Pages>) -> Response<Body> {
     match pages.metrics.text() {
-        Ok(text) => page(&request, StatusCode::OK, OPENMETRICS, text),
+        Ok(text) => page(StatusCode::OK, OPENMETRICS, text),
         Err(_) => {
             let text = "the state is damaged; this node is stopping\n".to_owned();
-            page(&request, StatusCode::INTERNAL_SERVER_ERROR, TEXT, text)
+            page(StatusCode::INTERNAL_SERVER_ERROR, TEXT, text)
         }
     }
 }
 
-async fn only_get(request: Request) -> Response<Body> {
+async fn only_get() -> Response<Body> {
     let text = "use GET to read this page\n".to_owned();
-    page(&request, StatusCode::METHOD_NOT_ALLOWED, TEXT, text)
+    page(StatusCode::METHOD_NOT_ALLOWED, TEXT, text)
 }
 
 /// Neither a service nor a page.
@@ -84,15 +86,21 @@ async fn nowhere(request: Request) -> Response<Body> {
         return tonic::Status::unimplemented("unknown method").into_http();
     }
     let text = "not found; this port serves gRPC, /livez, /readyz and /metrics\n".to_owned();
-    page(&request, StatusCode::NOT_FOUND, TEXT, text)
+    page(StatusCode::NOT_FOUND, TEXT, text)
 }
 
-fn page(request: &Request, status: StatusCode, kind: &'static str, text: String) -> Response<Body> {
+fn page(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+async fn close(request: Request, next: Next) -> Response<Body> {
+    let version = request.version();
+    let mut response = next.run(request).await;
     // HTTP/2 has no such header (RFC 9113, section 8.2.2).
-    if request.version() < Version::HTTP_2 {
+    if version < Version::HTTP_2 {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response

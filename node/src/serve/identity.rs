@@ -6,31 +6,15 @@
 
 use std::time::Duration;
 
-use holdfast_proto::v1::cluster_client::ClusterClient;
-use holdfast_proto::{succeeds, v1};
-use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
-use tonic_types::StatusExt as _;
-
-use super::{Endpoints, ServeError, reach};
+use super::join::Asking;
+use super::{Access, Endpoints, Protection, ServeError, protection, reach};
 use crate::config::{Config, Start};
 use crate::grpc::door::Door;
-use crate::grpc::own_cluster;
+use crate::raft::network::Dialer;
 use crate::raft::peer::Own;
 use crate::raft::types::Member;
 use crate::runtime;
 use crate::store::{DataDir, Identity, Place};
-
-/// How long one endpoint may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// How long one endpoint may take to accept a connection.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// Pause between tries to reach a cluster that does not answer.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// After this time the log says again why a node still waits to join. The time doubles up to
-/// [`SAY_AGAIN_MAX`], so that a node that waits for days does not fill its log.
-const SAY_AGAIN_FIRST: Duration = Duration::from_secs(10);
-const SAY_AGAIN_MAX: Duration = Duration::from_secs(600);
 
 /// How long a directory that is to found a cluster listens whether it belongs to one. A leader dials its
 /// members ten times a second, voters without one stand for election three times a second; connections
@@ -52,6 +36,7 @@ pub(super) struct Established {
 /// Finds out who this node is, and writes it down before anybody hears of it.
 pub(super) async fn establish(
     config: &Config,
+    access: &Access,
     dir: &DataDir,
     endpoints: &Endpoints,
     door: &Door,
@@ -71,24 +56,8 @@ pub(super) async fn establish(
         }
     };
     door.introduce(identity.incarnation, nonce);
-    let identity = match (identity.cluster_id, &config.start) {
-        (Some(_), start) => {
-            if let Start::Join(endpoints) = start {
-                check_cluster(&identity, endpoints).await?;
-            }
-            identity
-        }
-        (None, Start::Existing) => return Err(no_cluster_here(config)),
-        (None, Start::Form) => found(identity, config, door).await?,
-        (None, Start::Join(members)) => {
-            reach::check(config, members, endpoints).await?;
-            dir.write_identity(identity)?;
-            join_first(identity, config, members, endpoints).await?
-        }
-    };
-    if dir.identity().is_none_or(|written| written.cluster_id.is_none()) {
-        dir.write_identity(identity)?;
-    }
+    let identity = enter(identity, config, access, dir, endpoints, door).await?;
+    let security = door.security();
     let cluster_id = identity.cluster_id.expect("every way here has set it");
     let own = Own {
         cluster_id: uuid::Uuid::from_bytes(cluster_id).to_string(),
@@ -103,6 +72,7 @@ pub(super) async fn establish(
         client_endpoint: endpoints.client.clone(),
         incarnation: own.incarnation,
         promote: true,
+        key: if security.is_secured() { security.key.clone() } else { String::new() },
         ..Member::default()
     });
     let others = match &config.start {
@@ -110,6 +80,44 @@ pub(super) async fn establish(
         Start::Existing | Start::Form => Vec::new(),
     };
     Ok(Established { own, forms, is_moved, others })
+}
+
+/// Forms or joins a cluster, unless the directory has one. TRUST is written before IDENTITY, because a directory
+/// with only the latter counts as one of an older release.
+async fn enter(
+    identity: Identity,
+    config: &Config,
+    access: &Access,
+    dir: &DataDir,
+    endpoints: &Endpoints,
+    door: &Door,
+) -> Result<Identity, ServeError> {
+    let security = door.security();
+    let line = if let Protection::Invited(line) = &access.protection { Some(line) } else { None };
+    let asking =
+        Asking { dialer: &Dialer { security: security.clone(), source: None }, line, roster: None };
+    let identity = match (identity.cluster_id, &config.start) {
+        (Some(own), start) => {
+            if let Start::Join(endpoints) = start {
+                asking.check_cluster(own, endpoints).await?;
+            }
+            identity
+        }
+        (None, Start::Existing) => return Err(no_cluster_here(config)),
+        (None, Start::Form) => found(identity, config, door).await?,
+        (None, Start::Join(members)) => {
+            reach::check(config, members, endpoints).await?;
+            security.save(dir)?;
+            dir.write_identity(identity)?;
+            asking.join_first(identity, config, members, endpoints).await?
+        }
+    };
+    security.save(dir)?;
+    if dir.identity().is_none_or(|written| written.cluster_id.is_none()) {
+        dir.write_identity(identity)?;
+    }
+    protection::check_exposure(security)?;
+    Ok(identity)
 }
 
 /// Whether the directory is a copy, which it may be only if the operator says so. That it is accepted
@@ -187,198 +195,8 @@ fn no_cluster_here(config: &Config) -> ServeError {
         format!("data directory {} belongs to no cluster", config.data_dir.display()),
         "it is empty: this is a first start, or the directory was wiped",
         format!(
-            "form a new cluster with holdfast form, or join one with --join HOST:PORT; if {node} \
-             was a member before, remove it from the cluster first and join as a new node"
+            "form a new cluster with holdfast form, or join one with its join line or --join \
+             HOST:PORT; if {node} was a member before, remove it from the cluster first and join as a new node"
         ),
     )
-}
-
-/// Whether the endpoints belong to this directory's cluster, as far as they answer.
-async fn check_cluster(identity: &Identity, endpoints: &[String]) -> Result<(), ServeError> {
-    let own = uuid::Uuid::from_bytes(identity.cluster_id.unwrap_or_default()).to_string();
-    for endpoint in endpoints {
-        let Ok(mut client) = dial(endpoint).await else { continue };
-        let deadline = runtime::now() + CONNECT_MAX;
-        let answer = runtime::until(deadline, client.status(v1::StatusRequest {})).await;
-        let Some(Ok(answer)) = answer else { continue };
-        let other = answer.into_inner().header.unwrap_or_default().cluster_id;
-        if succeeds(&other, &own) {
-            return Err(ServeError::replaced(&other));
-        }
-        // A node of the replaced cluster stops when it meets this one.
-        if other != own && !succeeds(&own, &other) {
-            return Err(ServeError::new(
-                "foreign-cluster",
-                format!(
-                    "this directory belongs to cluster {own}, but {endpoint} belongs to {other}"
-                ),
-                "a node cannot move to another cluster",
-                "stop that node if it is left from before a restore; else use the directory with its \
-                 own cluster, or join with an empty --data-dir",
-            ));
-        }
-    }
-    Ok(())
-}
-
-async fn join_first(
-    identity: Identity,
-    config: &Config,
-    members: &[String],
-    endpoints: &Endpoints,
-) -> Result<Identity, ServeError> {
-    let request = v1::JoinRequest {
-        node_id: config.node_id.unwrap_or(0),
-        incarnation: identity.incarnation,
-        client_endpoint: endpoints.client.clone(),
-        peer_endpoint: endpoints.peer.clone(),
-        learner_only: false,
-    };
-    let mut told = String::new();
-    let (mut say_again, mut silence) = (runtime::now(), SAY_AGAIN_FIRST);
-    loop {
-        match ask(None, members, &request).await {
-            Ok(joined) => {
-                let cluster_id = uuid::Uuid::parse_str(&joined.cluster_id).map_err(|error| {
-                    let what = format!("the cluster sent an invalid id: {:?}", joined.cluster_id);
-                    ServeError::new("join-failed", what, error.to_string(), "check --join")
-                })?;
-                let cluster_id = Some(*cluster_id.as_bytes());
-                return Ok(Identity { cluster_id, node_id: joined.node_id, ..identity });
-            }
-            Err(Asked::Refused(error)) => return Err(error),
-            Err(Asked::NoAnswer(cause)) => {
-                if told != cause || runtime::now() >= say_again {
-                    tracing::info!("waiting to join a cluster: {cause}");
-                    told = cause;
-                    say_again = runtime::now() + silence;
-                    silence = SAY_AGAIN_MAX.min(silence * 2);
-                }
-                runtime::sleep(RETRY_PAUSE).await;
-            }
-        }
-    }
-}
-
-/// Why nobody took this node in.
-pub(super) enum Asked {
-    /// For good.
-    Refused(ServeError),
-    /// For now.
-    NoAnswer(String),
-}
-
-/// Asks to join; a node that belongs to a `cluster` asks no other one.
-pub(super) async fn ask(
-    cluster: Option<&str>,
-    endpoints: &[String],
-    request: &v1::JoinRequest,
-) -> Result<v1::JoinResponse, Asked> {
-    let mut causes = Vec::new();
-    for endpoint in endpoints {
-        let mut client = match dial(endpoint).await {
-            Ok(client) => client,
-            Err(cause) => {
-                causes.push(format!("{endpoint}: {cause}"));
-                continue;
-            }
-        };
-        let mut call = tonic::Request::new(request.clone());
-        // After a restore, old and new nodes have each other's addresses, and must not join each other.
-        if let Some(cluster) = cluster.and_then(|cluster| cluster.parse().ok()) {
-            call.metadata_mut().insert(own_cluster::CLUSTER, cluster);
-        }
-        call.set_timeout(ANSWER_MAX);
-        match client.join(call).await {
-            Ok(response) => return Ok(response.into_inner()),
-            Err(status) => match refusal(&status, request.node_id) {
-                Some(error) => return Err(Asked::Refused(error)),
-                None => causes.push(format!("{endpoint}: {}", unanswered(&status))),
-            },
-        }
-    }
-    Err(Asked::NoAnswer(causes.join("; ")))
-}
-
-async fn dial(endpoint: &str) -> Result<ClusterClient<Channel>, String> {
-    let dialled = Endpoint::from_shared(format!("http://{endpoint}"))
-        .ok()
-        .filter(|dialled| dialled.uri().port().is_some())
-        .ok_or("it is not of the form HOST:PORT")?
-        .connect_timeout(CONNECT_MAX)
-        .connect()
-        .await
-        .map_err(|error| deepest_cause(&error))?;
-    Ok(ClusterClient::new(dialled))
-}
-
-/// Why a connection was not made. The outer errors only name the layers of the transport.
-fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), deepest_cause)
-}
-
-/// Why a node that accepts connections does not take this one in yet.
-fn unanswered(status: &tonic::Status) -> String {
-    let is_silent = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
-    if status.code() == Code::Unimplemented {
-        "this is the peer port of a node; give its client port to --join, 7480 by default"
-            .to_owned()
-    } else if is_silent && status.get_details_error_info().is_none() {
-        "it accepts connections but does not answer, like a node that waits to join itself. If no node \
-         has a cluster yet, form one first: holdfast form"
-            .to_owned()
-    } else {
-        status.message().to_owned()
-    }
-}
-
-/// The answer as an error to show, if trying again cannot help.
-fn refusal(status: &tonic::Status, node_id: u64) -> Option<ServeError> {
-    let info = status.get_details_error_info()?;
-    let message = status.message();
-    let error = match info.reason.as_str() {
-        "WIPED_DIRECTORY" => ServeError::new(
-            "wiped-directory",
-            format!("the cluster refuses this directory as n{node_id}"),
-            format!("{message}; this directory is new: was the old one wiped?"),
-            format!(
-                "remove the old node (holdfast members remove n{node_id}), then join with an \
-                 empty directory and without --node-id"
-            ),
-        ),
-        "COPIED_DIRECTORY" => ServeError::new(
-            "copied-directory",
-            "the cluster refuses this directory",
-            message,
-            "stop this node and join with an empty directory; never run a copy beside its original",
-        ),
-        "ID_USED_BEFORE" => ServeError::new(
-            "id-used-before",
-            format!("the cluster refuses the id n{node_id}"),
-            message,
-            "omit --node-id; the cluster then chooses an id",
-        ),
-        "BAD_REQUEST" => ServeError::new(
-            "join-failed",
-            "the cluster refuses this node",
-            message,
-            "check --advertise-client and --advertise-peer",
-        ),
-        _ => return None,
-    };
-    Some(error)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_silent_endpoint_may_be_a_node_that_waits_itself() {
-        let silent = unanswered(&tonic::Status::deadline_exceeded("Timeout expired"));
-        assert!(silent.contains("holdfast form"), "{silent}");
-        let peer = unanswered(&tonic::Status::unimplemented(""));
-        assert!(peer.contains("peer port"), "{peer}");
-        assert_eq!(unanswered(&tonic::Status::unavailable("no leader")), "no leader");
-    }
 }

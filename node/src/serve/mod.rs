@@ -12,9 +12,13 @@ mod accept;
 mod announce;
 mod error;
 mod found;
+mod handshake;
 mod http;
 mod identity;
+mod join;
+mod protection;
 mod reach;
+mod trust;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -28,13 +32,16 @@ use tonic::transport::Server;
 pub(crate) use error::RECOVERED_AS;
 pub use error::ServeError;
 pub use found::{Formed, form};
+use handshake::Handshakes;
+pub use protection::{Access, Protection};
+pub use reach::own_ip;
 
 use crate::assemble::{Parts, assemble};
 use crate::config::Config;
 use crate::grpc::door::Door;
 use crate::leadership::Leader;
 use crate::node::Node;
-use crate::raft::network::Peers;
+use crate::raft::network::{Dialer, Peers};
 use crate::raft::roster::Roster;
 use crate::runtime::watch;
 use crate::store::{DataDir, sync};
@@ -62,23 +69,27 @@ pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// # Errors
 /// Whatever keeps the node from starting, or made it stop; see [`ServeError::code`].
 pub fn serve(config: Config, stop: Boxed<()>) -> Boxed<Result<(), ServeError>> {
-    Box::pin(run(config, stop))
+    serve_with(config, Access::default(), stop)
 }
 
-async fn run(config: Config, mut stop: Boxed<()>) -> Result<(), ServeError> {
+/// As [`serve`], for a start that forms or joins a cluster in another way than the usual one.
+///
+/// # Errors
+/// As [`serve`].
+pub fn serve_with(
+    config: Config,
+    access: Access,
+    stop: Boxed<()>,
+) -> Boxed<Result<(), ServeError>> {
+    Box::pin(run(config, access, stop))
+}
+
+async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), ServeError> {
     config.validate().map_err(|invalid| ServeError::invalid(&invalid))?;
     sync::set_unsafe_no_sync(config.unsafe_no_sync);
     let (stop_reason, mut stopped_for) = watch::channel(None);
-    let on_fault = stop_reason.clone();
-    let dir = DataDir::open(
-        &config.data_dir,
-        Arc::new(move |text| {
-            on_fault.send_replace(Some(text.to_owned()));
-        }),
-    )?;
-    if let Some(lost) = dir.forgot() {
-        return Err(ServeError::outdated(&lost));
-    }
+    let dir = open(&config, stop_reason.clone())?;
+    let security = Arc::new(protection::decide(&config, &access, &dir)?);
     let sockets = Sockets::bind(&config).await?;
     let endpoints = sockets.endpoints(&config)?;
     // Not later: joining and electing wait for other machines, for longer than a start may take.
@@ -86,12 +97,16 @@ async fn run(config: Config, mut stop: Boxed<()>) -> Result<(), ServeError> {
         tracing::warn!("cannot tell the service manager that the node listens: {error}");
     }
     // From here on whoever calls learns who this is; what it asks for has to wait for the node.
-    let door = Door::default();
+    let door = Door::new(Arc::clone(&security));
     let mut servers = Servers::start(&door, sockets.peer);
     let identity = tokio::select! {
-        identity = identity::establish(&config, &dir, &endpoints, &door) => identity?,
+        identity = identity::establish(&config, &access, &dir, &endpoints, &door) => identity?,
         () = &mut stop => return Ok(()),
     };
+    if access.only_join {
+        tracing::info!("joined as n{}; start the node with holdfast serve", identity.own.node_id);
+        return Ok(());
+    }
     if !config.unsafe_no_sync {
         let path = config.data_dir.clone();
         runtime::blocking(move || sync::prove(&path)).await?;
@@ -115,6 +130,14 @@ async fn run(config: Config, mut stop: Boxed<()>) -> Result<(), ServeError> {
         node.reach_newest_level(runtime::now() + FORM_MAX).await;
         found::begun(&node.dir);
     }
+    if security.trust(|trust| trust.owes_admin) {
+        node.tasks.spawn(trust::add_admin(
+            Arc::clone(node),
+            endpoints.client.clone(),
+            access.on_formed,
+        ));
+    }
+    node.tasks.spawn(trust::follow(Arc::clone(node), servers.handshakes.links.clone()));
     servers.serve_clients(node, sockets.client);
     let cause = tokio::select! {
         () = &mut stop => None,
@@ -127,6 +150,19 @@ async fn run(config: Config, mut stop: Boxed<()>) -> Result<(), ServeError> {
     };
     running.stop(servers).await;
     cause.map_or(Ok(()), Err)
+}
+
+fn open(config: &Config, on_fault: watch::Sender<Option<String>>) -> Result<DataDir, ServeError> {
+    let dir = DataDir::open(
+        &config.data_dir,
+        Arc::new(move |text| {
+            on_fault.send_replace(Some(text.to_owned()));
+        }),
+    )?;
+    if let Some(lost) = dir.forgot() {
+        return Err(ServeError::outdated(&lost));
+    }
+    Ok(dir)
 }
 
 async fn wait_for_cause(stopped_for: &mut watch::Receiver<Option<String>>) -> String {
@@ -183,13 +219,16 @@ impl Running {
         door: &Door,
         stop_reason: watch::Sender<Option<String>>,
     ) -> Result<Running, ServeError> {
-        let peers =
-            Peers::new(Roster::new(identity.own.clone(), dir.clone()), config.peer_source_addr);
+        let roster = Roster::new(identity.own.clone(), dir.clone());
+        roster.vouch(door.security().trust(|trust| trust.members.clone()));
+        let security = Arc::clone(door.security());
+        let peers = Peers::new(roster, Dialer { security, source: config.peer_source_addr });
         door.belongs(peers.clone());
         let (forms, is_moved) = (identity.forms.clone(), identity.is_moved);
         let parts = Parts { config, dir: dir.clone(), peers, forms, is_moved, stop_reason };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
+        trust::begin(&node).await?;
         door.open(&node);
         // Somebody may have said so while it was starting.
         if let Some(lost) = dir.forgot() {
@@ -237,6 +276,7 @@ async fn hand_over(node: &Node) {
 
 /// Both servers. Dropping them closes both ports.
 struct Servers {
+    handshakes: Handshakes,
     stop: watch::Sender<bool>,
     client: Option<runtime::JoinHandle<()>>,
     peer: runtime::JoinHandle<()>,
@@ -245,6 +285,8 @@ struct Servers {
 impl Servers {
     /// Serves peers, whatever is behind the door.
     fn start(door: &Door, listener: TcpListener) -> Servers {
+        let handshakes =
+            Handshakes { security: Arc::clone(door.security()), links: Default::default() };
         let peer = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
             .http2_keepalive_timeout(Some(KEEPALIVE_MAX))
@@ -252,8 +294,12 @@ impl Servers {
             .add_routes(grpc::peer::peer_routes(door));
         // Until it is dropped: a node that stops goes on learning from the next leader, which is
         // what the last reads of its clients wait for.
-        let peer = spawn_server(peer, accept::peers(listener), Box::pin(std::future::pending()));
-        Servers { stop: watch::channel(false).0, client: None, peer }
+        let peer = spawn_server(
+            peer,
+            accept::peers(listener, handshakes.clone()),
+            Box::pin(std::future::pending()),
+        );
+        Servers { handshakes, stop: watch::channel(false).0, client: None, peer }
     }
 
     fn serve_clients(&mut self, node: &Arc<Node>, listener: TcpListener) {
@@ -269,7 +315,11 @@ impl Servers {
             // An error means that the node is gone, which is a stop as well.
             let _ = stopping.wait_for(|stop| *stop).await;
         };
-        self.client = Some(spawn_server(client, accept::clients(listener), Box::pin(stop)));
+        self.client = Some(spawn_server(
+            client,
+            accept::clients(listener, self.handshakes.clone()),
+            Box::pin(stop),
+        ));
     }
 
     /// Takes no more calls of clients, lets those in flight finish for a bounded time, then closes

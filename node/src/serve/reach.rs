@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 use super::{Endpoints, ServeError};
 use crate::config::{Config, PEER_PORT};
 use crate::runtime;
+use crate::security::is_loopback;
 
 /// Refuses to join nodes on other machines with an address that means this machine only.
 pub(super) async fn check(
@@ -65,19 +66,13 @@ fn flags(config: &Config, ip: Option<IpAddr>) -> String {
     flags.join(" ")
 }
 
-fn is_loopback(endpoint: &str) -> bool {
-    let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
-    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
-}
-
 /// Whether this machine has that address: only then something can listen there.
 fn is_here(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }
 
 /// The address of this machine that `other` sees. Connecting a UDP socket sends nothing.
-fn own_ip(other: SocketAddr) -> Option<IpAddr> {
+pub fn own_ip(other: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match other {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

@@ -75,6 +75,8 @@ fn is_final(refused: &Refused) -> bool {
         | Refused::BadEndpoint(_)
         | Refused::EndpointTaken { .. }
         | Refused::OtherThere { .. }
+        | Refused::NotInvited
+        | Refused::Away(_)
         | Refused::OldRelease(_) => true,
         Refused::NotLeader(_)
         | Refused::Unknown(_)

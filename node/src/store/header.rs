@@ -34,7 +34,7 @@ const LOG: &str = "raft-log";
 const OLD_LOG: &str = "log";
 const STATE_PREFIX: &str = "state-";
 /// Small files that were being written.
-const UNFINISHED: [&str; 4] = ["IDENTITY.new", "CURRENT.new", "LIFE.new", "HEARD.new"];
+const UNFINISHED: [&str; 5] = ["IDENTITY.new", "TRUST.new", "CURRENT.new", "LIFE.new", "HEARD.new"];
 
 /// A locked data directory; clones share the lock, which ends with the last of them.
 #[derive(Clone)]
@@ -166,6 +166,9 @@ impl DataDir {
         assert!(self.identity().is_none(), "the stores of a node are never removed");
         for name in names(&self.0.path)?.into_iter().filter(|name| is_database(name)) {
             fs::remove_dir_all(self.0.path.join(name))?;
+        }
+        if self.0.path.join(super::trust::NAME).exists() {
+            fs::remove_file(self.0.path.join(super::trust::NAME))?;
         }
         fs::remove_file(self.0.path.join(CURRENT))
     }

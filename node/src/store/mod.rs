@@ -8,6 +8,7 @@
 //! CURRENT         whether the log was made, and which state generation is in use
 //! LIFE            how often this directory was started, how the last start ended, what was forgotten
 //! HEARD           the latest start of each other node
+//! TRUST           the private key of this node, and whether its cluster is secured
 //! raft-log/       vote and log entries, in files that are written once
 //! state-<n>/      the replicated state, generation n: its rows in files that are written once, and in bodies/ a
 //!                 sled database of its bodies, with the large ones in files beside it
@@ -54,6 +55,7 @@ mod snapshot;
 mod state;
 pub mod sync;
 mod table;
+mod trust;
 mod writer;
 
 use std::io;
@@ -71,6 +73,7 @@ pub use place::Place;
 pub use snapshot::Building;
 pub use state::{Row, RowChange, StateStore};
 pub use table::{AllRows, EachRow};
+pub(crate) use trust::{Network, TrustFile};
 
 pub use crate::lives::HeardOf;
 pub use crate::pins::{Pin, Pins};

@@ -1,4 +1,4 @@
-//! Small checked text files: IDENTITY, CURRENT, LIFE and HEARD.
+//! Small checked text files: IDENTITY, CURRENT, LIFE, HEARD and TRUST.
 //!
 //! ```text
 //! holdfast identity 1
@@ -19,6 +19,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use super::dir_error::{DirError, bad};
@@ -84,6 +85,14 @@ impl Record {
     pub(super) fn write(&self, path: &Path, name: &'static str) -> io::Result<()> {
         let aside = path.with_extension("new");
         self.finish(File::create(&aside)?, &aside, path, name)
+    }
+
+    /// Replaces `path` durably, with a file that only its owner can read.
+    pub(super) fn write_private(&self, path: &Path, name: &'static str) -> io::Result<()> {
+        let aside = path.with_extension("new");
+        let file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+        self.finish(file, &aside, path, name)
     }
 
     /// Replaces `path` durably, with the place of the new file in it, which is returned.

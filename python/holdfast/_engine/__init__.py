@@ -8,7 +8,7 @@ node said, ``details`` of it · ``pool`` and ``endpoint`` whom to ask, and which
 many calls on one stream, ``stream`` answers in parts · ``rpc`` gRPC on ``http2``, with
 ``h2_client`` · ``loop`` the one thread that all of this runs on · ``task`` coroutines on it ·
 ``life`` and ``attach`` leases as their holders count them · ``deadline`` and ``boottime`` clocks ·
-``calls`` the wire calls by name.
+``calls`` the wire calls by name · ``credential`` and ``tls`` for secured clusters.
 
 Two things are its own on purpose. gRPC, on the library h2: grpcio cannot be used on both sides of a
 fork. And the coroutines: what is written once as ``async def`` here is waited for by threads,

@@ -17,9 +17,12 @@ from typing import TYPE_CHECKING
 
 from holdfast import errors
 from holdfast._engine import details, rpc
-from holdfast.errors import Header, Refused
+from holdfast._engine.tls import UNTRUSTED
+from holdfast.errors import AccessDenied, Header, Refused
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from holdfast._engine.rpc import Status
 
 _DOMAIN = "holdfast"
@@ -75,6 +78,8 @@ class Answer:
     fields: dict[str, str] = field(default_factory=dict)
     header: Header | None = None
     reach: Reach = Reach.COPY
+    denial: AccessDenied | None = None
+    """Why the copy was not sent, if only another credential can change that."""
 
     def in_foreign_cluster(self, message: str) -> Answer:
         """What it is worth from a node of another cluster, which did nothing in ours."""
@@ -92,6 +97,18 @@ class Answer:
 def tells_of_lost_session(error: errors.HoldfastError) -> bool:
     """Whether a node does not know the session any more, of a write that may have been applied."""
     return any(attempt.reason in _FORGOTTEN for attempt in error.attempts)
+
+
+def raise_if_all_denied(denials: Mapping[str, AccessDenied | None]) -> None:
+    """Raises AccessDenied if the credential prevented a connection to each of these endpoints."""
+    found = {address: denial for address, denial in sorted(denials.items()) if denial is not None}
+    if not found or len(found) < len(denials):
+        return
+    address, first = next(iter(found.items()))
+    message = f"{address} is not trusted: {first}" if first.reason == UNTRUSTED else str(first)
+    error = AccessDenied(first.reason, message, first.fields)
+    error.attempts = tuple(errors.Attempt(one, None, str(why)) for one, why in found.items())
+    raise error
 
 
 def read(status: Status) -> Answer:

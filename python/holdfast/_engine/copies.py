@@ -36,6 +36,7 @@ from holdfast._engine.endpoint import ConnectError, Endpoint, Link
 from holdfast._engine.pool import ForeignClusterError
 from holdfast._engine.task import Mailbox, wait
 from holdfast.errors import (
+    AccessDenied,
     Attempt,
     Header,
     HoldfastError,
@@ -187,6 +188,8 @@ class _Copies(Generic[R]):
                 if response is not None:
                     return response
                 pause = self._send_copies()
+                if pause is not None and not self._flights:
+                    self._progress.raise_if_denied()
                 if self._is_out_of_reach(pause):
                     raise self._progress.give_up()
                 flight = await self._landed.get(self._time_to_wait(pause))
@@ -220,6 +223,7 @@ class _Copies(Generic[R]):
             else:
                 self._progress.take_in(flight)
                 self._progress.verdict()
+                self._progress.raise_if_denied()
             raise self._progress.give_up()
         finally:
             for flying in self._flights.values():
@@ -268,8 +272,9 @@ class _Copies(Generic[R]):
             sending = self._plan.send(link, was_resent, self._carried_out_by.remaining())
             response = self._plan.read(await wait(sending))
         except ConnectError as error:
-            said = Answer(Fate.NOT_SENT, str(error))
+            said = Answer(Fate.NOT_SENT, str(error), denial=error.denial)
         except rpc.Status as status:
+            link.note_failure(status)
             said = answer.read(status)
         except CancelledError:
             raise
@@ -295,6 +300,7 @@ class _Progress(Generic[R]):
         self._answered: R | None = None  # to the unmarked copy, while others may be on their way
         self._refused: tuple[Answer, bool] | None = None  # and whether that copy was resent
         self._attempts: dict[str, Attempt] = {}
+        self._denials: dict[str, AccessDenied | None] = {}
         self._header: Header | None = None
 
     @property
@@ -314,6 +320,7 @@ class _Progress(Generic[R]):
 
     def take_in(self, flight: _Flight[R]) -> R | None:
         """Takes in what became of one copy; the call's response if this is it."""
+        self._denials[flight.endpoint.address] = flight.answer.denial if flight.answer else None
         if flight.answer is None:
             assert flight.response is not None
             said = self._take_response(flight, flight.response)
@@ -375,6 +382,11 @@ class _Progress(Generic[R]):
         self._raise_if_astray()
         self._raise_if_refused()
         return None
+
+    def raise_if_denied(self) -> None:
+        """Ends a call that changed nothing, and that the credential keeps from all endpoints."""
+        if self._kind == Kind.READ or self._undecided == 0:
+            answer.raise_if_all_denied(self._denials)
 
     def _raise_if_astray(self) -> None:
         if not self._is_astray:

@@ -2,7 +2,7 @@
 
 The connection is made as a step of its own, before a request is handed over: what fails there was
 never sent. Everybody who needs the connection waits for the same attempt. A connection that broke
-is forgotten, and the next call makes a new one.
+is forgotten, and the next call makes a new one. The TLS handshake is a part of this step.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ import socket
 import threading
 import time
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Callable
 
 from holdfast._engine import rpc, task
+from holdfast._engine.credential import Credential
 from holdfast._engine.http2 import Connection
 from holdfast._engine.pipeline import Pipeline
 from holdfast._engine.task import wait
+from holdfast._engine.tls import Tls
+from holdfast.errors import AccessDenied
 
 if TYPE_CHECKING:
     from holdfast._engine.loop import Loop
@@ -37,6 +40,11 @@ _CLOSED = "the client was closed"
 class ConnectError(Exception):
     """There is no connection, so nothing was sent."""
 
+    def __init__(self, message: str, denial: AccessDenied | None = None) -> None:
+        super().__init__(message)
+        self.denial = denial
+        """Set if another attempt is in vain without another credential."""
+
 
 class Link:
     """An open connection, what its requests begin with, and the stream that small calls share."""
@@ -44,8 +52,24 @@ class Link:
     def __init__(self, loop: Loop, connection: Connection, authority: str) -> None:
         self.connection = connection
         self.authority = authority
-        self.headers = rpc.Headers(authority, _USER_AGENT)
+        scheme = "http" if connection.credential is None else "https"
+        self.headers = rpc.Headers(authority, _USER_AGENT, scheme)
         self.pipeline = Pipeline(loop, self)
+
+    def note_failure(self, status: rpc.Status) -> None:
+        """Gives up the connection if a call was refused that a new connection may be allowed."""
+        is_outdated = status.code == rpc.PERMISSION_DENIED and self._is_file_changed()
+        if is_outdated or status.code == rpc.UNAUTHENTICATED:
+            # Closing it would leave the outcomes of other writes on it unknown.
+            self.connection.retire()
+            self.pipeline.finish()
+
+    def _is_file_changed(self) -> bool:
+        used = self.connection.credential
+        try:
+            return used is not None and Credential.read(used.path) != used
+        except AccessDenied:
+            return False
 
 
 class Endpoint:
@@ -54,9 +78,17 @@ class Endpoint:
     Args:
         address: ``host:port``.
         is_learned: told by a node rather than configured.
+        credential: returns the credential for a new connection, or None for plain text.
     """
 
-    def __init__(self, loop: Loop, address: str, *, is_learned: bool) -> None:
+    def __init__(
+        self,
+        loop: Loop,
+        address: str,
+        credential: Callable[[], Credential | None],
+        *,
+        is_learned: bool,
+    ) -> None:
         self.address = address
         self.is_learned = is_learned
         self.fault: str | None = None
@@ -71,6 +103,7 @@ class Endpoint:
         except ValueError as error:
             self.fault = str(error)
         self._loop = loop
+        self._credential = credential
         # Held for a few moves, never while anything waits.
         self._lock = threading.Lock()
         self._link: Link | None = None
@@ -159,15 +192,19 @@ class Endpoint:
         except TimeoutError:
             message = f"no connection within {CONNECT_SECONDS:.0f} s"
             raise ConnectError(message) from None
+        except AccessDenied as denial:
+            raise ConnectError(denial.message, denial) from None
 
     async def _open(self) -> Link:
         error = ConnectError(f"{self._target[0]} has no address")
+        credential = self._credential()
         addresses = await wait(_resolve(self._loop, *self._target))
         for family, address in addresses:
             # One that does not answer leaves time for another.
             seconds = CONNECT_SECONDS / min(len(addresses), 2)
+            tls = None if credential is None else Tls(credential)
             try:
-                connection = await task.within(seconds, _dial(self._loop, family, address))
+                connection = await task.within(seconds, _dial(self._loop, family, address, tls))
             except TimeoutError:
                 error = ConnectError("no answer")
                 continue
@@ -218,11 +255,12 @@ def _resolve(loop: Loop, host: str, port: int) -> Future[list[tuple[int, Any]]]:
     return found
 
 
-def _dial(loop: Loop, family: int, address: Any) -> Future[Connection]:
+def _dial(loop: Loop, family: int, address: Any, tls: Tls | None) -> Future[Connection]:
     """An open connection, made on the loop's thread. Cancelling it closes the socket.
 
     Raises:
         OSError: there is none.
+        AccessDenied: the node is not trusted.
     """
     dialled: Future[Connection] = Future()
     sock = socket.socket(family, socket.SOCK_STREAM)
@@ -238,27 +276,38 @@ def _dial(loop: Loop, family: int, address: Any) -> Future[Connection]:
         if code in (0, errno.EINPROGRESS):
             loop.watch(sock, selectors.EVENT_WRITE, finish)
         else:
-            fail(code)
+            fail(OSError(code, os.strerror(code)))
 
     def finish(_: int) -> None:
         code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
-            fail(code)
-        elif dialled.cancelled():
-            loop.close(sock)
+            fail(OSError(code, os.strerror(code)))
         else:
-            connection = Connection(loop, sock)
+            shake_hands(0)
+
+    def shake_hands(_: int) -> None:
+        try:
+            is_ready = tls is None or tls.shake_hands(sock)
+        except (AccessDenied, OSError) as error:
+            fail(error)
+            return
+        if dialled.cancelled():
+            loop.close(sock)
+        elif not is_ready:
+            loop.watch(sock, selectors.EVENT_READ, shake_hands)
+        else:
+            connection = Connection(loop, sock, tls)
             connected.append(connection)
             task.settle(dialled, connection)
             if dialled.cancelled():
                 connection.close("no call is waiting for the connection")
 
-    def fail(code: int) -> None:
+    def fail(error: Exception) -> None:
         loop.close(sock)
-        task.fail(dialled, OSError(code, os.strerror(code)))
+        task.fail(dialled, error)
 
     def give_up() -> None:
-        # Once it has become a connection, `finish` sees to it.
+        # Once it has become a connection, `shake_hands` sees to it.
         if not connected:
             loop.close(sock)
 

@@ -43,6 +43,8 @@ class Engine:
         deadline: how long a call may take, in seconds, if it does not say otherwise.
         session_idle: how long the cluster keeps the session without a write, in seconds: 10 to
             86,400. A write never takes longer than half of it.
+        credential: the path of a credential file; None for plain text. Its endpoints are used if
+            there are no others.
         connected_as: an engine whose connections it shares.
     """
 
@@ -52,9 +54,11 @@ class Engine:
         *,
         deadline: float,
         session_idle: float,
+        credential: str | None = None,
         connected_as: Engine | None = None,
     ) -> None:
         self.endpoints = tuple(endpoints)
+        self.credential = credential
         self.deadline = deadline
         self.session_idle = session_idle
         self._connected_as = connected_as
@@ -101,7 +105,8 @@ class Engine:
         """Makes a write, exactly once; fills ``request.context``. Arguments as of `read`.
 
         When the engine changes over to another cluster, a write that was certainly not carried out
-        goes there, in a new session, unless it is for ``cluster`` alone.
+        goes there, in a new session, unless it is for ``cluster`` alone. Such a write also gets a
+        new session when the credential file has a new token.
 
         Cancelling the future gives the write up: nothing more is sent, and if something was, its
         outcome is unknown. Until the future is done the request must not be changed.
@@ -194,6 +199,7 @@ class Engine:
             self.endpoints,
             deadline=self.deadline,
             session_idle=self.session_idle,
+            credential=self.credential,
             connected_as=self,
         )
 
@@ -210,7 +216,7 @@ class Engine:
             other = None if self._connected_as is None else self._connected_as.runtime
             parents = list(self._runtimes.values())
             parent = parents[-1] if parents else None
-            made = Runtime(self.endpoints, self.session_idle, other, parent)
+            made = Runtime(self.endpoints, self.session_idle, other, parent, self.credential)
             runtime = self._runtimes.setdefault(pid, made)
         return runtime
 

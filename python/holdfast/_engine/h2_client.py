@@ -4,17 +4,20 @@
   and throws away what was to be sent (python-hyper/h2, issue 1181).
 - Frames that come in are not written out for a log that nobody keeps.
 
+With a token, every request carries it.
+
 It is no more thread-safe than h2 is.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from h2.config import H2Configuration
 from h2.connection import ConnectionInputs, H2Connection, H2ConnectionStateMachine
 from h2.frame_buffer import FrameBuffer
 from h2.settings import SettingCodes, Settings
+from hpack import Encoder
 
 if TYPE_CHECKING:
     from h2.events import Event
@@ -34,7 +37,7 @@ HEADERS_BYTES_MAX = 64 << 10
 class H2Client(H2Connection):
     """See the module."""
 
-    def __init__(self) -> None:
+    def __init__(self, token: str | None = None) -> None:
         # Headers here are sound as they are made, and of the node's only those are read that are
         # known by name.
         super().__init__(
@@ -47,6 +50,8 @@ class H2Client(H2Connection):
         )
         self.state_machine = _StateMachine()
         self.incoming_buffer = _Frames()
+        if token is not None:
+            self.encoder = _Authorizing(token)
         self.local_settings = Settings(
             client=True,
             initial_values={
@@ -68,6 +73,19 @@ class H2Client(H2Connection):
 
     def clear_outbound_data_buffer(self) -> None:
         """Called at a GOAWAY: what was to be sent is for streams that go on."""
+
+
+class _Authorizing(Encoder):
+    """Adds the token to every block of headers. hpack never sees it: it logs what it encodes."""
+
+    def __init__(self, token: str) -> None:
+        super().__init__()
+        value = f"Bearer {token}".encode()
+        # RFC 7541, 6.2.3: never indexed, with name 23 of the static table, "authorization".
+        self._field = bytes([0x1F, 23 - 15, len(value)]) + value
+
+    def encode(self, headers: Any, huffman: bool = True) -> bytes:
+        return super().encode(headers, huffman) + self._field
 
 
 class _StateMachine(H2ConnectionStateMachine):

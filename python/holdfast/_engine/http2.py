@@ -1,4 +1,4 @@
-"""One HTTP/2 connection of a client (RFC 9113), without TLS.
+"""One HTTP/2 connection of a client (RFC 9113), in plain text or over TLS.
 
 What is said on it is h2's: frames, compressed headers, the states of streams, the windows. Here are
 the socket, the threads, what waits for a window or for a free stream, and who is told what came in.
@@ -11,6 +11,7 @@ Invariants:
   certainly never looked at it (refused, or above the last stream that it took in).
 - What a stream or the connection may have on its way is bounded by the windows of both sides. A
   handler gives the room of what it was handed back with :meth:`Stream.consumed`.
+- Over TLS every request carries the token, and in plain text no request does.
 - An open connection is probed while nothing comes in, so that one that hangs is noticed.
 """
 
@@ -19,6 +20,7 @@ from __future__ import annotations
 import logging
 import selectors
 import socket
+import ssl
 import threading
 import time
 from collections import deque
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
     from hpack import HeaderTuple
 
     from holdfast._engine.loop import Callback, Loop
+    from holdfast._engine.tls import Tls
 
 log = logging.getLogger("holdfast")
 
@@ -57,6 +60,7 @@ PROBE_SECONDS = 1.0
 PROBE_TIMEOUT_SECONDS = 2.0
 """How long a probe may stay unanswered before the connection counts as broken."""
 
+_CLOSED = "the connection was closed by the node"
 _GOING_AWAY = "the node is going away"
 
 
@@ -134,14 +138,16 @@ class _Sending:
 
 
 class Connection:
-    """An open connection, on a connected socket that does not block."""
+    """An open connection, on a connected socket that does not block, after any handshake."""
 
-    def __init__(self, loop: Loop, sock: socket.socket) -> None:
+    def __init__(self, loop: Loop, sock: socket.socket, tls: Tls | None = None) -> None:
+        self.credential = None if tls is None else tls.credential
         self._loop = loop
         self._sock = sock
         # Held for building, sending and taking in frames, never while anybody is told of them.
         self._lock = threading.Lock()
-        self._h2 = H2Client()
+        self._tls = tls
+        self._h2 = H2Client(None if tls is None else tls.credential.token)
         self._streams: dict[int, Stream] = {}
         self._unopened: deque[tuple[Stream, list[HeaderTuple]]] = deque()
         self._streams_max = self._h2.remote_settings.max_concurrent_streams
@@ -269,10 +275,11 @@ class Connection:
         """Sends what the socket takes; the rest when it takes more."""
         if self._wants_write:
             return
-        self._out += self._h2.data_to_send()
-        if not self._out:
-            return
+        data = self._h2.data_to_send()
         try:
+            self._out += data if self._tls is None else self._tls.encrypt(data)
+            if not self._out:
+                return
             sent = self._sock.send(self._out)
         except BlockingIOError:
             sent = 0
@@ -390,6 +397,9 @@ class Connection:
             self._flush()
         self._look_out()
         self._loop.call_later(PROBE_SECONDS, self._probe)
+        if self._tls is not None:
+            # Frames may have come together with the end of the handshake.
+            self._take_in_bytes(b"")
 
     def _look_out(self) -> None:
         if self._fault is not None:
@@ -416,19 +426,27 @@ class Connection:
             self._fail(_said(error))
             return
         if not data:
-            self._fail("the connection was closed by the node")
+            self._fail(_CLOSED)
             return
         self._heard = time.monotonic()
         self._probed = None
+        self._take_in_bytes(data)
+
+    def _take_in_bytes(self, data: bytes) -> None:
+        tls = self._tls
         with self._lock:
             try:
-                events = self._h2.receive_data(data)
+                events = self._h2.receive_data(data if tls is None else tls.decrypt(data))
+            except ssl.SSLError as error:
+                told = self._break(f"TLS has failed: {error.reason}")
             except H2Error as error:
                 self._flush()
                 told = self._break(f"the node does not speak HTTP/2: {error}")
             else:
                 told = [tell for event in events for tell in self._take_in(event)]
                 self._go_on()
+                if tls is not None and tls.has_ended:
+                    told += self._break(_CLOSED)
         _tell(told)
 
     def _fail(self, message: str) -> None:

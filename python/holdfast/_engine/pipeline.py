@@ -73,6 +73,13 @@ class Pipeline:
                     return None
             return exchange.put(path, seconds, request)
 
+    def finish(self) -> None:
+        """Ends the stream when the calls on it are answered."""
+        with self._lock:
+            exchange, self._exchange = self._exchange, None
+            if exchange is not None:
+                exchange.finish()
+
     def flush_soon(self, exchange: _Exchange) -> None:
         """What has been put on the stream goes on the loop's next round."""
 

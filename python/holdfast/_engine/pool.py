@@ -20,6 +20,7 @@ import threading
 from collections import deque
 from typing import TYPE_CHECKING
 
+from holdfast._engine.credential import Credential, unusable
 from holdfast._engine.endpoint import Endpoint
 from holdfast._engine.told import Told, ids_of
 from holdfast._engine.unity import Unity
@@ -52,16 +53,28 @@ class Pool:
 
     Args:
         loop: of the connections.
-        addresses: the configured endpoints.
+        addresses: the configured endpoints; if empty, those in the credential file.
         parent: the pool of the process that this one was forked from: its ids are still in use.
+        credential: the path of the credential file; None for plain text.
     """
 
-    def __init__(self, loop: Loop, addresses: Sequence[str], parent: Pool | None = None) -> None:
+    def __init__(
+        self,
+        loop: Loop,
+        addresses: Sequence[str],
+        parent: Pool | None = None,
+        credential: str | None = None,
+    ) -> None:
         self.loop = loop
         self.cluster = ""
         """The cluster that the client talks to; empty until a node has answered."""
         self.told: Told | None = None
         """What that cluster has told the client; None until it has replaced another one."""
+        self.token_changes = 0
+        """How often the credential file had another token than before."""
+        self._path = credential
+        self._credential: Credential | None = None
+        self._follows_file = not addresses
         # Held for a walk over a few endpoints, never while anything waits.
         self._lock = threading.Lock()
         self._endpoints: list[Endpoint] = []
@@ -77,8 +90,6 @@ class Pool:
             self.cluster, self.told, self._left = parent.cluster, parent.told, parent._left
         for address in addresses:
             self._add(address, is_learned=False)
-        for endpoint in self._endpoints:
-            endpoint.home = self.cluster
 
     def in_order(self) -> list[Endpoint]:
         """All endpoints, the one to ask first in front.
@@ -107,7 +118,13 @@ class Pool:
         return None
 
     def faults(self) -> dict[str, str] | None:
-        """What is wrong with each endpoint, if there is no way to use any of them."""
+        """What is wrong with each endpoint, if there is no way to use any of them.
+
+        Raises:
+            AccessDenied: the endpoints are those of a credential file, which cannot be used.
+        """
+        if self._follows_file and all(endpoint.fault for endpoint in self._endpoints):
+            self._read_credential()
         with self._lock:
             faults = {e.address: e.fault for e in self._endpoints if e.fault is not None}
             return faults if len(faults) == len(self._endpoints) else None
@@ -118,7 +135,7 @@ class Pool:
             for endpoint in self._endpoints:
                 if endpoint.address == address:
                     return endpoint
-        return Endpoint(self.loop, address, is_learned=True)
+        return Endpoint(self.loop, address, self._read_credential, is_learned=True)
 
     def configured(self) -> list[Endpoint]:
         """The endpoints that were not learned."""
@@ -191,6 +208,24 @@ class Pool:
             return cluster
         return self.cluster or None
 
+    def _read_credential(self) -> Credential | None:
+        """Reads the file, and takes in what has changed in it."""
+        if self._path is None:
+            return None
+        credential = Credential.read(self._path)
+        if self._follows_file and not credential.endpoints:
+            raise unusable(self._path, "it has no endpoints, and no others were given")
+        with self._lock:
+            before, self._credential = self._credential, credential
+            if before is not None and before.token != credential.token:
+                self.token_changes += 1
+            if self._follows_file:
+                for endpoint in self._endpoints:
+                    endpoint.is_learned = endpoint.address not in credential.endpoints
+                for address in credential.endpoints:
+                    self._add(address, is_learned=False)
+        return credential
+
     def _take_in(self, source: Endpoint, cluster: str) -> None:
         """Another cluster than the client's has answered."""
         is_new, source.cluster = cluster != source.cluster, cluster
@@ -252,4 +287,7 @@ class Pool:
             for endpoint in stale[:1]:
                 self._endpoints.remove(endpoint)
                 endpoint.close()
-        self._endpoints.append(Endpoint(self.loop, address, is_learned=is_learned))
+        added = Endpoint(self.loop, address, self._read_credential, is_learned=is_learned)
+        if not is_learned:
+            added.home = self.cluster
+        self._endpoints.append(added)

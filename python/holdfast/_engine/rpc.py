@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 OK, CANCELLED, UNKNOWN, INVALID_ARGUMENT, DEADLINE_EXCEEDED, NOT_FOUND = 0, 1, 2, 3, 4, 5
 RESOURCE_EXHAUSTED, FAILED_PRECONDITION, ABORTED = 8, 9, 10
 UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 12, 13, 14
+PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
 
 MESSAGE_BYTES_MAX = 260 << 20
 """Longest message that is taken in, in bytes: 256 values of 1 MiB, the most that one read can
@@ -70,8 +71,8 @@ class Status(Exception):
 class Headers:
     """The headers of one connection's requests, most of which are the same for all of them."""
 
-    def __init__(self, authority: str, user_agent: str) -> None:
-        self._before = [_field(":method", "POST"), _field(":scheme", "http")]
+    def __init__(self, authority: str, user_agent: str, scheme: str = "http") -> None:
+        self._before = [_field(":method", "POST"), _field(":scheme", scheme)]
         self._behind = [
             _field(":authority", authority),
             _field("te", "trailers"),

@@ -11,13 +11,21 @@ import weakref
 from typing import TYPE_CHECKING, Callable, TypeVar
 
 from holdfast._engine import copies, loop, rpc, task
+from holdfast._engine.answer import raise_if_all_denied
 from holdfast._engine.copies import Kind, Plan, Run
 from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.pending import Pending
 from holdfast._engine.pool import Pool
 from holdfast._engine.session import Sessions
 from holdfast._engine.stream import Exchange, Stream
-from holdfast.errors import Attempt, OtherCluster, Refused, Unavailable, other_cluster
+from holdfast.errors import (
+    Attempt,
+    OtherCluster,
+    Refused,
+    SessionExpired,
+    Unavailable,
+    other_cluster,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -49,6 +57,7 @@ class Runtime:
         session_idle: float,
         connected_as: Runtime | None,
         parent: Runtime | None = None,
+        credential: str | None = None,
     ) -> None:
         self.pid = os.getpid()
         # Kept, as long as this is, for its connections.
@@ -56,10 +65,11 @@ class Runtime:
         if connected_as is not None:
             self.pool: Pool = connected_as.pool
         else:
-            self.pool = Pool(loop.here(), endpoints, parent.pool if parent else None)
+            self.pool = Pool(loop.here(), endpoints, parent.pool if parent else None, credential)
             # Not at the end of the process, which closes them anyway.
             weakref.finalize(self, _close_unless_inherited, self.pool, self.pid).atexit = False
         self.sessions = Sessions(self, session_idle)
+        self._token_changes = self.pool.token_changes
 
     def is_astray(self, cluster: str | None) -> bool:
         """Whether a call that is for this cluster alone can never be carried out."""
@@ -100,12 +110,17 @@ class Runtime:
         """Makes a write, exactly once."""
         while True:
             home = self.pool.home_of(request, cluster)
+            token_changes = self.pool.token_changes
             pending = await self.begin(call, request, deadline, home)
             try:
                 return await pending.run(Run.ONLY, deadline)
             except OtherCluster:
                 # It certainly changed nothing in the cluster that is gone.
                 if home:
+                    raise
+            except SessionExpired:
+                # It certainly changed nothing in the session of a credential that was replaced.
+                if token_changes == self.pool.token_changes:
                     raise
             finally:
                 # With an unknown outcome, or cancelled: the caller has no way to send it again.
@@ -116,6 +131,10 @@ class Runtime:
     ) -> Pending[Req, Res]:
         """Gives a write a number; sends nothing but what opens a session."""
         self._check(cluster)
+        if self._token_changes != self.pool.token_changes:
+            # A session belongs to the credential that opened it.
+            self._token_changes = self.pool.token_changes
+            self.sessions.take()
         session = await self.sessions.current(deadline)
         self._check(cluster)
         seq = await session.allot(deadline.at_most(session.call_seconds_max))
@@ -176,7 +195,7 @@ class Runtime:
     ) -> Exchange[Req, Res]:
         """Opens a stream of requests and responses at a node, one at `avoid` only if need be."""
         self._check(cluster)
-        attempts = {}
+        attempts, denials = {}, {}
         endpoints = sorted(self.pool.in_order(), key=lambda endpoint: endpoint.address == avoid)
         for endpoint in endpoints:
             if deadline.has_passed():
@@ -187,6 +206,8 @@ class Runtime:
             except (ConnectError, rpc.Status) as error:
                 endpoint.mark_bad()
                 attempts[endpoint.address] = Attempt(endpoint.address, None, str(error))
+                denials[endpoint.address] = getattr(error, "denial", None)
+        raise_if_all_denied(denials)
         summary = f"{call.service}.{call.name} found no connection"
         raise Unavailable(summary, [attempts[address] for address in sorted(attempts)])
 

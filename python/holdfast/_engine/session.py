@@ -103,7 +103,7 @@ class Sessions:
             except HoldfastError as error:
                 # Whoever opened it may have had less time than is left here.
                 if is_mine or deadline.has_passed():
-                    raise before_sending(error) from error
+                    raise before_sending(error) from None
 
     def take(self) -> Session | None:
         """Takes the session away, to end it."""

@@ -52,6 +52,7 @@ class Stream(Generic[Res]):
     ) -> None:
         # Its connection is open for as long as it is there.
         self._runtime = runtime
+        self._link = link
         self.endpoint = link.authority
         """The node that answers, as ``host:port``."""
         self._response = call.response
@@ -105,6 +106,9 @@ class Stream(Generic[Res]):
         except CancelledError:
             self.cancel()
             raise
+        except rpc.Status as status:
+            self._link.note_failure(status)
+            raise
         if message is None:
             raise rpc.Status(rpc.ABORTED, "the stream ended early")
         self.first = self._decode(message)
@@ -123,6 +127,7 @@ class Stream(Generic[Res]):
             raise self._broke_off(Answer(Fate.UNKNOWN, answer.SILENCE)) from None
         except rpc.Status as status:
             self._is_over = True
+            self._link.note_failure(status)
             raise self._broke_off(answer.read(status)) from None
         if message is not None:
             return self._note(self._decode(message))

@@ -81,5 +81,15 @@ GET_VARIABLES = Call("Stm", "GetVariables", stm_pb2.GetVariablesRequest, stm_pb2
 COMMIT = Call("Stm", "Commit", stm_pb2.CommitRequest, stm_pb2.CommitResponse)
 LIST_VARIABLES = StreamCall("Stm", "ListVariables", stm_pb2.ListVariablesRequest, stm_pb2.ListVariablesResponse)
 
+from holdfast._wire import trust_pb2
+GET_SECURITY = Call("Trust", "GetSecurity", trust_pb2.GetSecurityRequest, trust_pb2.GetSecurityResponse, by_itself=True)
+LIST_TRUST = Call("Trust", "ListTrust", trust_pb2.ListTrustRequest, trust_pb2.ListTrustResponse, by_itself=True)
+ADD_CREDENTIAL = Call("Trust", "AddCredential", trust_pb2.AddCredentialRequest, trust_pb2.AddCredentialResponse, by_itself=True)
+REMOVE_CREDENTIAL = Call("Trust", "RemoveCredential", trust_pb2.RemoveCredentialRequest, trust_pb2.RemoveCredentialResponse, by_itself=True)
+INVITE = Call("Trust", "Invite", trust_pb2.InviteRequest, trust_pb2.InviteResponse, by_itself=True)
+REVOKE_INVITATION = Call("Trust", "RevokeInvitation", trust_pb2.RevokeInvitationRequest, trust_pb2.RevokeInvitationResponse, by_itself=True)
+SECURE = Call("Trust", "Secure", trust_pb2.SecureRequest, trust_pb2.SecureResponse, by_itself=True)
+RENEW_TRUST = Call("Trust", "RenewTrust", trust_pb2.RenewTrustRequest, trust_pb2.RenewTrustResponse, by_itself=True)
+
 from holdfast._wire import watch_pb2
 WATCH = StreamCall("Watch", "Watch", watch_pb2.WatchRequest, watch_pb2.WatchResponse)

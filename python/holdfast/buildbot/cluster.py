@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet.defer import Deferred
 
 from holdfast._engine import task
+from holdfast._engine.credential import path_of
 from holdfast.buildbot.notes import note
 from holdfast.changesources import ChangeSources, Fence
 from holdfast.client import Client
+from holdfast.errors import AccessDenied, HoldfastError, Refused
 from holdfast.instance import Instance, Origin
 from holdfast.lease import LeaseHolder, Loss
 from holdfast.masters import Masters
@@ -56,6 +58,7 @@ class ClusterSettings:
     master_name: str | None = None
     lease: float = 10.0
     watchdog: float = 60.0
+    credential: str | os.PathLike[str] | None = None
 
 
 @dataclass(frozen=True)
@@ -83,7 +86,12 @@ class Cluster:
     def __init__(self, settings: ClusterSettings, master: BuildMaster) -> None:
         self.reactor = master.reactor
         self.master_name: str = settings.master_name or master.name
-        self.client = Client(settings.endpoints, namespace=settings.namespace, deadline=DEADLINE_S)
+        self.client = Client(
+            settings.endpoints,
+            credential=path_of(settings.credential, master.basedir),
+            namespace=settings.namespace,
+            deadline=DEADLINE_S,
+        )
         self._settings = settings
         self._me = f"{socket.gethostname()}:{master.basedir}, pid {os.getpid()}"
         # Problems with the file are reported here, when the master starts.
@@ -205,3 +213,13 @@ class Cluster:
 
     def _deferred(self, operation: Coroutine[Any, Any, T]) -> Deferred[T]:
         return deferred_of(task.start(operation))
+
+
+def is_final(error: HoldfastError) -> bool:
+    """Whether the call itself was refused. A cluster that denies access counts as unreachable."""
+    return isinstance(error, Refused) and not isinstance(error, AccessDenied)
+
+
+def pause_after(error: HoldfastError) -> float:
+    """The pause before a failed call is repeated, in seconds. A denied call has not waited."""
+    return BRIEF_S if isinstance(error, AccessDenied) else RETRY_S

@@ -23,9 +23,10 @@ from buildbot.util import poll as buildbot_poll
 from twisted.internet import defer
 
 from holdfast.buildbot.claim import ClaimLost, Poll, current, run_in
+from holdfast.buildbot.cluster import is_final
 from holdfast.buildbot.notes import note, note_failure
 from holdfast.buildbot.pollers import poller_of
-from holdfast.errors import HoldfastError, Refused
+from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
     from buildbot.util.service import ClusteredBuildbotService
@@ -142,7 +143,7 @@ class Guard:
                     # Only the owner may store state, also when it starts.
                     await self._run(Poll(claim, self._marks), self._activate, activate)
                 except HoldfastError as error:
-                    if isinstance(error, Refused) and not isinstance(error, ClaimLost):
+                    if is_final(error) and not isinstance(error, ClaimLost):
                         raise
                     # Buildbot would leave it partially active.
                     note(f"{self.service.name!r} is not activated yet: {error}")

@@ -20,13 +20,12 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet import task
 
 from holdfast.buildbot.claim import ClaimLost
-from holdfast.buildbot.cluster import RETRY_S
+from holdfast.buildbot.cluster import is_final, pause_after
 from holdfast.buildbot.notes import note
 from holdfast.errors import (
     HoldfastError,
     LeaseLost,
     OtherCluster,
-    Refused,
     SessionExpired,
     StaleFence,
 )
@@ -104,12 +103,12 @@ class Marks:
             except (LeaseLost, OtherCluster, StaleFence) as error:
                 raise ClaimLost(self._source) from error
             except HoldfastError as error:
-                if isinstance(error, Refused) and not isinstance(error, SessionExpired):
+                if is_final(error) and not isinstance(error, SessionExpired):
                     # For example, the quota is used up. The next owner may add the change again.
                     note(f"{self._source!r}: change is not marked: {error}")
                     return
                 note(f"{self._source!r}: a change is not marked yet, retrying: {error}")
-                await task.deferLater(self._cluster.reactor, RETRY_S)
+                await task.deferLater(self._cluster.reactor, pause_after(error))
             else:
                 self._keys.add(key)
                 return

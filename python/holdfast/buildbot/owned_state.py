@@ -25,7 +25,7 @@ from twisted.internet import task
 
 from holdfast._wire import state_pb2 as wire
 from holdfast.buildbot.claim import ClaimLost, current
-from holdfast.buildbot.cluster import RETRY_S
+from holdfast.buildbot.cluster import is_final, pause_after
 from holdfast.buildbot.connectors import StateConnector
 from holdfast.buildbot.connectors.state import decoded, encoded
 from holdfast.buildbot.copies import ABSENT, Copies
@@ -34,7 +34,6 @@ from holdfast.errors import (
     HoldfastError,
     LeaseLost,
     OtherCluster,
-    Refused,
     SessionExpired,
     StaleFence,
 )
@@ -117,12 +116,12 @@ class OwnedState(StateConnector):
                 except HoldfastError as error:
                     if isinstance(error, ClaimLost):
                         raise
-                    if isinstance(error, Refused) and not isinstance(error, SessionExpired):
+                    if is_final(error) and not isinstance(error, SessionExpired):
                         note(f"{poll.claim.source!r}: {key!r} is not stored: {error}")
                         poll.is_partial = True
                         break
                     note(f"{poll.claim.source!r}: trying again to store {key!r}: {error}")
-                    await task.deferLater(self.master.reactor, RETRY_S)
+                    await task.deferLater(self.master.reactor, pause_after(error))
                     poll.check()
 
     async def _get(self, objectid: int, key: str, default: Any) -> Any:
@@ -207,7 +206,7 @@ class OwnedState(StateConnector):
             try:
                 return await there()
             except HoldfastError as error:
-                if isinstance(error, Refused) or not is_waited_for:
+                if is_final(error) or not is_waited_for:
                     raise
         note(f"the state of {found.name!r} ({found.class_name}) is used without the cluster")
         return await here()

@@ -26,7 +26,7 @@ from twisted.internet import defer, task
 from holdfast.buildbot.claim import Claim
 from holdfast.buildbot.cluster import RETRY_S
 from holdfast.buildbot.notes import note, note_failure
-from holdfast.errors import HoldfastError, LeaseHeld, LeaseLost, OtherCluster, Refused
+from holdfast.errors import AccessDenied, HoldfastError, LeaseHeld, LeaseLost, OtherCluster, Refused
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -84,6 +84,7 @@ class Ownership:
         self._first_answer: defer.Deferred[None] | None = defer.Deferred()
         self._held_by: str | None = None
         self._is_in_trouble = False
+        self._denials: set[str] = set()
         self._is_leaving = False
         self._may_hold: defer.Deferred[None] | None = defer.Deferred()
         """Fires when the suspension ends; None if there is none."""
@@ -220,6 +221,9 @@ class Ownership:
             except LeaseHeld as error:
                 await self._report_rival(error)
                 pause += error.held_by.remaining
+            except AccessDenied as error:
+                self._note_denial(error)
+                pause = REFUSED_S
             except Refused as error:
                 note(f"no lease for {self._name!r}: {error}")
                 pause = REFUSED_S
@@ -242,6 +246,13 @@ class Ownership:
         if not self._is_in_trouble:
             self._is_in_trouble = True
             note(text)
+
+    def _note_denial(self, error: AccessDenied) -> None:
+        """Logs each reason once, until there are a lease and a watch again."""
+        self._is_in_trouble = True
+        if error.reason not in self._denials:
+            self._denials.add(error.reason)
+            note(f"no access to the cluster ({error.reason}), retrying: {error}")
 
     async def _report_rival(self, error: LeaseHeld) -> None:
         """Logs once which other installation uses the master's name."""
@@ -294,6 +305,7 @@ class Ownership:
         if self.lease is None or not self._is_watching:
             return
         self._answer_first()
+        self._denials.clear()
         for wish in list(self._wishes.values()):
             if wish.claim is None:
                 self._join(wish)
@@ -355,14 +367,18 @@ class Ownership:
     async def _watch(self) -> None:
         """Watches change sources for as long as the plug-in runs."""
         while True:
+            pause = RETRY_S
             try:
                 async for event in self._cluster.source_changes(self._now_watching):
                     self._seen(event)
+            except AccessDenied as error:
+                self._note_denial(error)
+                pause = REFUSED_S
             except HoldfastError as error:
                 self._note_trouble(f"the watch has ended, opening another one: {error}")
             finally:
                 self._is_watching = False
-            await task.deferLater(self._cluster.reactor, RETRY_S)
+            await task.deferLater(self._cluster.reactor, pause)
 
     def _now_watching(self) -> None:
         self._is_watching = True

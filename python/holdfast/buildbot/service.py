@@ -12,6 +12,7 @@ to their ids. :mod:`.early` wraps two more methods.
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from buildbot import config
@@ -20,6 +21,7 @@ from buildbot.util import ComparableMixin
 from buildbot.util.service import BuildbotService, ClusteredBuildbotService
 from twisted.internet import defer
 
+from holdfast._engine.credential import NOT_A_PATH, hide_tokens, is_secret
 from holdfast.buildbot import early
 from holdfast.buildbot.changes import Changes
 from holdfast.buildbot.cluster import BRIEF_S, DEADLINE_S, Cluster, ClusterSettings
@@ -50,7 +52,9 @@ class Holdfast(BuildbotService):
 
     Args:
         endpoints: nodes of the cluster, as ``'host:port,host:port'`` or a list; one that answers is
-            enough. None: those in ``HOLDFAST_ENDPOINTS``.
+            enough. None: those in ``HOLDFAST_ENDPOINTS``, else those in the credential file.
+        credential: the path of the credential file for a secured cluster, relative to the master's
+            directory. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: masters that share change sources use the same one.
         master_name: the master's name in the cluster, different for each master. None: Buildbot's
             name for it, which is its host and directory.
@@ -66,6 +70,7 @@ class Holdfast(BuildbotService):
         self,
         endpoints: str | Sequence[str] | None = None,
         *,
+        credential: str | os.PathLike[str] | None = None,
         namespace: str = "default",
         master_name: str | None = None,
         lease: float = 10.0,
@@ -76,10 +81,14 @@ class Holdfast(BuildbotService):
         nodes = endpoints.split(",") if isinstance(endpoints, str) else endpoints or ()
         if endpoints is not None and not list(nodes):
             config.error("Holdfast: endpoints is empty; name a node as 'host:port'")
-        for node in nodes:
+        for node in map(hide_tokens, nodes):
             host, colon, port = node.strip().rpartition(":")
             if not (host and colon and port.isdigit() and 0 < int(port) < 65536):
                 config.error(f"Holdfast: endpoint {node.strip()!r} is not 'host:port'")
+        if credential is not None and (
+            not isinstance(credential, (str, os.PathLike)) or is_secret(os.fspath(credential))
+        ):
+            config.error(f"Holdfast: {NOT_A_PATH}")
         if not LEASE_MIN_S <= lease <= LEASE_MAX_S:
             config.error(f"Holdfast: lease must be {LEASE_MIN_S} to {LEASE_MAX_S} s, is {lease}")
         if watchdog < 0:

@@ -29,13 +29,14 @@ FATAL = 1
 
 _HELP: dict[type, str] = {
     StoreError: "nothing has changed; fix the cause and try again",
-    StoreUnavailable: "to see which nodes answer, run: holdfast status --endpoints {hosts}; "
+    StoreUnavailable: "to see which nodes answer, run: holdfast status {options}; "
     "then try again, and the session continues",
     UnloadableObject: "if a module is missing, add the directory of its script: "
     "export PYTHONPATH=DIRECTORY",
     UntrustedObject: f"use the same {KEY_FILE} and {ALLOW} for all programs with this store",
     UnusableKey: f"set {KEY_FILE} to the file with the key of this store",
-    BadUri: "use the form holdfast://HOST:PORT/NAMESPACE?peers=HOST:PORT,HOST:PORT; "
+    BadUri: "use the form holdfast://HOST:PORT/NAMESPACE?peers=HOST:PORT,HOST:PORT "
+    "or holdfast+tls:///NAMESPACE?credential=PATH; "
     "the URL of a session is in its file store.url",
     ForeignId: "restore the old URL in the session's file store.url, "
     "then move the session: holdfast-gc3 move SESSION URL",
@@ -48,8 +49,12 @@ def explain(error: StoreError) -> str:
     """Formats an error as commands print it: what failed, the cause, and help."""
     what, _, cause = str(error).partition(": ")
     help_ = next(_HELP[kind] for kind in type(error).__mro__ if kind in _HELP)
-    hosts = getattr(error, "store", "").partition("://")[2].partition("/")[0]
-    parts = {"error": what, "  cause": cause, "   help": help_.format(hosts=hosts)}
+    scheme, _, place = getattr(error, "store", "").partition("://")
+    hosts = place.partition("/")[0]
+    options = f"--endpoints {hosts}" if hosts else ""
+    if scheme == "holdfast+tls":
+        options += " --credential FILE"
+    parts = {"error": what, "  cause": cause, "   help": help_.format(options=options)}
     return "".join(f"{name}: {' '.join(part.split())}\n" for name, part in parts.items() if part)
 
 

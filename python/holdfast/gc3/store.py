@@ -41,7 +41,7 @@ from holdfast.persistence.errors import (
 )
 from holdfast.persistence.objects import ObjectStore
 from holdfast.persistence.persistable import Object
-from holdfast.persistence.uri import Uri
+from holdfast.persistence.uri import Uri, hide_tokens
 
 NOT_TO_BE_IGNORED = (
     BadUri,
@@ -68,7 +68,7 @@ class HoldfastStore(ObjectStore, gc3libs.persistence.store.Store):
     state and extra fields: ``store.list(state="RUNNING")``.
 
     Args:
-        url: ``holdfast://HOST:PORT/NAMESPACE?peers=HOST:PORT,…``; see
+        url: ``holdfast://HOST:PORT/NAMESPACE?peers=HOST:PORT,…``, or ``holdfast+tls://…``; see
             :class:`~holdfast.persistence.ClusterStore`. It contains no secrets.
         protocol: The protocol of ``pickle``, 2 or higher.
         extra_fields: As for ``SqlStore``: columns or their names, and functions that return the
@@ -90,6 +90,10 @@ class HoldfastStore(ObjectStore, gc3libs.persistence.store.Store):
         allow: Iterable[str] | None = None,
         **foreign: object,  # noqa: ARG002
     ) -> None:
+        shown = hide_tokens(str(url))
+        if shown != str(url):
+            # A session writes the URL to disk before the first call reports it.
+            url = shown
         found: Location | StoreError
         try:
             found = Location.of(Uri.parse(str(url)))
@@ -170,5 +174,6 @@ class _Ids:
 def register() -> None:
     """Registers the store with GC3Pie, and keeps sessions from losing tasks."""
     gc3libs.persistence.store.register("holdfast", HoldfastStore)
+    gc3libs.persistence.store.register("holdfast+tls", HoldfastStore)
     # GC3Pie compares names in lower case.
     gc3libs.UNIGNORE_ERRORS.update(error.__name__.lower() for error in NOT_TO_BE_IGNORED)

@@ -10,3 +10,4 @@ __all__ = ["make_store", "register"]
 
 register("file", FilesystemStore)
 register("holdfast", ClusterStore)
+register("holdfast+tls", ClusterStore)

@@ -76,6 +76,7 @@ def make_store(uri: str | Uri, *args: Any, **kwargs: Any) -> Store:
 
     - ``holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE``: a cluster; see
       :class:`~holdfast.persistence.ClusterStore`
+    - ``holdfast+tls://[HOST:PORT,…]/NAMESPACE[?credential=PATH]``: a secured cluster
     - ``file:///PATH``, or a plain path: a directory; see
       :class:`~holdfast.persistence.FilesystemStore`
     - any scheme registered with :func:`register`

@@ -5,7 +5,10 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from holdfast._engine.credential import hide_tokens
 from holdfast.persistence.errors import BadUri
+
+__all__ = ["Uri", "hide_tokens", "is_scheme"]
 
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 """RFC 3986, section 3.1."""
@@ -37,6 +40,8 @@ class Uri:
         scheme, separator, rest = text.partition("://")
         if not separator or not is_scheme(scheme):
             return cls("file", "", text, (), text)
+        # Errors quote URIs, and programs write them to files.
+        text, rest = hide_tokens(text), hide_tokens(rest)
         place, _, query = rest.partition("?")
         authority, slash, path = place.partition("/")
         pairs = []

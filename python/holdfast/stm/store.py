@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import os
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast.client import Client
@@ -40,7 +41,8 @@ class Store:
 
     Args:
         client: a :class:`holdfast.Client`, or the endpoints of a new one, as ``"host:port,…"`` or a
-            sequence. None: the endpoints in ``HOLDFAST_ENDPOINTS``, else ``127.0.0.1:7480``.
+            sequence. None: the default endpoints of a client.
+        credential: the credential file of a new client. None: ``HOLDFAST_CREDENTIAL``.
         namespace: the namespace of a new client. None: ``HOLDFAST_NAMESPACE``, else ``default``.
         budget: the time in seconds after which ``BusyRetry`` is raised, by :meth:`usevar` and
             :meth:`using` if no node can be reached, and by a commit if it was definitely not
@@ -55,13 +57,16 @@ class Store:
         self,
         client: Client | str | Sequence[str] | None = None,
         *,
+        credential: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
         budget: float = BUDGET,
         writes: Writes = Writes.ALL,
         allow_pickle: bool = True,
     ) -> None:
         if not isinstance(client, Client):
-            client = Client(client, namespace=namespace)
+            client = Client(client, credential=credential, namespace=namespace)
+        elif credential is not None:
+            raise TypeError("a store uses the credential of its client; pass it to the client")
         self.client = client
         self.allow_pickle = allow_pickle
         self._reader = Reader(client, allow_pickle=allow_pickle)

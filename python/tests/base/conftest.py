@@ -1,19 +1,57 @@
-"""Connections to no node."""
+"""Connections to no node, and suites that run both in plain text and over TLS.
+
+Over TLS the fixtures are secured clusters, and ``HOLDFAST_CREDENTIAL`` names the admin's file.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
 from holdfast._engine import http2
 from tests.support.peer import Pair, connected
+from tests.support.scale import scale
+
+BOTH = ["aio", "engine", "http2", "rpc", "twisted", *scale(["leases", "locks", "pipeline"], [])]
+
+
+def pytest_generate_tests(metafunc):
+    suite = metafunc.module.__name__.rpartition(".test_")[2]
+    if suite in BOTH and "is_secured" in metafunc.fixturenames:
+        metafunc.parametrize("is_secured", [False, True], ids=["plain", "tls"])
 
 
 @pytest.fixture
-def pair(monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
+def is_secured() -> bool:
+    return False
+
+
+@pytest.fixture
+def pair(is_secured: bool, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
     """A connection whose other end the test is; it is not probed, so that nothing comes unasked."""
     monkeypatch.setattr(http2, "PROBE_SECONDS", 3600.0)
-    pair = connected()
+    pair = connected(is_secured=is_secured)
     yield pair
     pair.close()
+
+
+@pytest.fixture
+def hidden_cluster(is_secured, request, monkeypatch):
+    shared = "_shared_secured_cluster" if is_secured else "_shared_hidden_cluster"
+    hidden = request.getfixturevalue(shared)
+    hidden.mend()
+    if is_secured:
+        monkeypatch.setenv("HOLDFAST_CREDENTIAL", str(hidden.credential))
+        monkeypatch.setattr("tests.support.scale.variant", ", over TLS")
+    return hidden
+
+
+@pytest.fixture
+def cluster(cluster, is_secured, request):
+    if not is_secured:
+        return cluster
+    hidden = request.getfixturevalue("hidden_cluster")
+    text = ",".join(hidden.direct)
+    return SimpleNamespace(endpoints=hidden.direct, text=text, client=hidden.direct_client)

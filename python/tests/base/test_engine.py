@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
 import signal
@@ -31,6 +32,22 @@ def _set(object_id, name, value, namespace):
     return state_pb2.SetStateRequest(
         namespace=namespace, object_id=object_id, name=name, value=value
     )
+
+
+def _connect_to_all(client):
+    """So that proxies hold copies of a call, and not handshakes."""
+
+    def all_answer():
+        with contextlib.suppress(Unavailable):
+            return [client.cluster.status(endpoint) for endpoint in client.engine.endpoints]
+
+    wait_until(all_answer, "all nodes answer")
+
+
+def _has_call(client, proxy):
+    """Whether a call through this proxy waits for its answer. Held bytes may be just a probe."""
+    link = client.engine.runtime.pool.at(proxy.address).link
+    return link and link.pipeline._exchange and link.pipeline._exchange.owed
 
 
 @pytest.fixture
@@ -189,6 +206,7 @@ def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
 def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"1")
+    _connect_to_all(client)
     first = hidden_cluster.endpoints.index(client.engine.runtime.pool._last_good)
     for node, proxy in enumerate(hidden_cluster.proxies):
         if node == first:
@@ -198,7 +216,7 @@ def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behi
     request = _set(object_id, "key", b"1", client.namespace)
     writing = client.engine.write(calls.SET_STATE, request, deadline=60.0)
     others = [p for node, p in enumerate(hidden_cluster.proxies) if node != first]
-    wait_until(lambda: any(p.holds_up() for p in others), "another copy is on its way")
+    wait_until(lambda: any(_has_call(client, p) for p in others), "another copy is on its way")
     hidden_cluster.proxies[first].down = Flow.PASS
     # What comes behind the answer on the same stream has come.
     address = hidden_cluster.endpoints[first]
@@ -216,6 +234,7 @@ def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behi
 def test_late_copy_of_a_write_given_up_changes_nothing(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"before")
+    _connect_to_all(client)
     for proxy in hidden_cluster.proxies:
         proxy.up = Flow.HOLD
     request = _set(object_id, "key", b"late", client.namespace)

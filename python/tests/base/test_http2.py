@@ -239,11 +239,11 @@ def test_goaway_sends_those_elsewhere_that_wait(pair):
     pair.peer.await_close()
 
 
-def test_connection_that_hangs_is_noticed(monkeypatch):
+def test_connection_that_hangs_is_noticed(is_secured, monkeypatch):
     every, patience = scale(1.0, 0.2), scale(2.0, 0.4)
     monkeypatch.setattr(http2, "PROBE_SECONDS", every)
     monkeypatch.setattr(http2, "PROBE_TIMEOUT_SECONDS", patience)
-    with contextlib.closing(connected()) as pair:
+    with contextlib.closing(connected(is_secured=is_secured)) as pair:
         taker, _ = call(pair)
         pair.peer.await_requests(1)
         # Whoever answers probes is alive, however long a call takes.
@@ -488,10 +488,10 @@ def test_closing_tells_all_streams(pair):
     pair.peer.await_close()
 
 
-def test_damaged_frames_never_leave_a_call_without_an_end(caplog):
+def test_damaged_frames_never_leave_a_call_without_an_end(is_secured, caplog):
     randoms = random.Random(os.environ.get("HOLDFAST_SEED", "7"))
     for _ in range(scale(1000, 60)):
-        pair = connected()
+        pair = connected(is_secured=is_secured)
         taker, _ = call(pair, b"x" * 10)
         frames = bytearray(
             b"".join(frame.serialize() for frame in pair.peer.response(1, b"answer"))

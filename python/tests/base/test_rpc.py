@@ -14,6 +14,7 @@ from holdfast._engine import rpc
 from holdfast._engine.h2_client import STREAM_WINDOW_BYTES
 from tests.support.cluster import wait_until
 from tests.support.scale import scale
+from tests.support.tls import TOKEN
 
 SECONDS = 10.0
 HEADERS = rpc.Headers("n1:7480", "holdfast-python")
@@ -31,7 +32,7 @@ def enveloped(message, compressed=0):
     return struct.pack(">BI", compressed, len(message)) + message
 
 
-def test_request_is_as_grpc_says(pair):
+def test_request_is_as_grpc_says(pair, is_secured):
     answered = ask(pair)
     pair.peer.await_requests(1)
     assert pair.peer.await_event(RequestReceived).headers == [
@@ -43,6 +44,7 @@ def test_request_is_as_grpc_says(pair):
         ("content-type", "application/grpc"),
         ("user-agent", "holdfast-python"),
         ("grpc-timeout", "9900m"),
+        *([("authorization", f"Bearer {TOKEN}")] if is_secured else []),
     ]
     assert pair.peer.await_event(DataReceived).data == enveloped(b"request")
     pair.peer.answer(1, enveloped(b"response"))

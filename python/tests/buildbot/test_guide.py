@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.cluster import binary, run_cluster
 from tests.support.guide import ROOT, Guide, blocks
+from tests.support.tls import files_with_secret
 
 
 @pytest.fixture
@@ -32,6 +33,7 @@ def test_all_blocks_of_the_guide_run(installed, tmp_path):
             with Guide(tmp_path, cluster.endpoints, cluster.environment, **installed) as guide:
                 for block in blocks(ROOT / "docs" / "guide-buildbot.md"):
                     guide.run(block)
+            assert files_with_secret(tmp_path, tmp_path / "master-a/ci.credential") == []
         finally:
             # Those of a page that was not worked through.
             for running in tmp_path.glob("master-*/twistd.pid"):

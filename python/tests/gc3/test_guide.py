@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.cluster import binary, run_cluster
 from tests.support.guide import ROOT, Guide, blocks
+from tests.support.tls import files_with_secret
 
 
 def is_installed() -> bool:
@@ -36,3 +37,4 @@ def test_all_blocks_of_the_guide_run(tmp_path):
                 launcher.chmod(0o755)
             for block in blocks(ROOT / "docs/guide-gc3pie.md"):
                 guide.run(block)
+    assert files_with_secret(tmp_path, tmp_path / "jobs.credential") == []

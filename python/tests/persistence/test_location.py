@@ -30,6 +30,7 @@ def test_uri_says_where_the_cluster_is():
     ("uri", "said"),
     [
         ("holdfast:///site", "it has no host"),
+        ("holdfast+tls:///site", "it has no credential"),
         ("holdfast://a:x/site", "'a:x' is not of the form HOST or HOST:PORT"),
         ("holdfast://a:0/site", "'a:0' is not of the form"),
         ("holdfast://a:65536/site", "'a:65536' is not of the form"),

@@ -13,22 +13,28 @@ A line that ends in `#=> text` says what is printed: those texts are, in their o
 block's output; `…` stands for anything. Other lines may be between them.
 
 In the page the cluster is at 127.0.0.1:7480, 7490 and 7500, in the test where there is room.
+So is a secured node at 7580 and 7581, which the page starts, and whose id is in ``secured.pid``.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from tests.support.cluster import free_ports
+
 ROOT = Path(__file__).parents[3]
 PAGE_ENDPOINTS = ("127.0.0.1:7480", "127.0.0.1:7490", "127.0.0.1:7500")
+PAGE_SECURED = ("127.0.0.1:7580", "127.0.0.1:7581")
 BLOCK_SECONDS = 60
 """How long one block may take; a hang must end, nothing is measured."""
 
@@ -108,6 +114,7 @@ class Guide:
         self.directory = directory
         self._python = python
         self._endpoints = dict(zip(PAGE_ENDPOINTS, endpoints))
+        self._endpoints.update(zip(PAGE_SECURED, (f"127.0.0.1:{port}" for port in free_ports(2))))
         tools = directory / ".tools"
         tools.mkdir()
         (tools / "holdfast").symlink_to(binary)
@@ -124,6 +131,8 @@ class Guide:
         return self
 
     def __exit__(self, *_: object) -> None:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            os.kill(int((self.directory / "secured.pid").read_text()), signal.SIGKILL)
         if self._session is not None:
             self._session.close()
 

@@ -36,6 +36,8 @@ class _EndedError(Exception):
 class HiddenCluster:
     """Nodes that each run as a process of the test's own, with a proxy before each."""
 
+    credential: Path | None = None
+
     def __init__(self, directory: Path, nodes: int) -> None:
         self.directory = directory
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -51,11 +53,11 @@ class HiddenCluster:
 
     def client(self, **options: object) -> Client:
         """A client that goes through the proxies."""
-        return Client(self.endpoints, **options)
+        return Client(self.endpoints, credential=self.credential, **options)
 
     def direct_client(self, **options: object) -> Client:
         """A client that goes around the proxies."""
-        return Client(self.direct, **options)
+        return Client(self.direct, credential=self.credential, **options)
 
     def start(self) -> None:
         """Starts the nodes; returns when all have a vote."""
@@ -65,12 +67,11 @@ class HiddenCluster:
 
     def start_node(self, node: int) -> None:
         """Starts a node, or starts it again with its data."""
-        client, peer, closed = self._ports[3 * node : 3 * node + 3]
+        client, peer = self._ports[3 * node : 3 * node + 2]
         command = [
-            *(binary(), "serve", "--data-dir", str(self.directory / f"n{node}")),
+            *(binary(), *self._verb(node), "--data-dir", str(self.directory / f"n{node}")),
             *("--client-addr", f"127.0.0.1:{client}", "--peer-addr", f"127.0.0.1:{peer}"),
-            *("--advertise-client", f"127.0.0.1:{closed}", "--node-id", str(node + 1)),
-            *(("--form",) if node == 0 else ("--join", self.direct[0])),
+            *("--advertise-client", self._advertised(node), "--node-id", str(node + 1)),
         ]
         with open(self.directory / f"n{node}.log", "ab") as log:
             self._processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
@@ -108,6 +109,12 @@ class HiddenCluster:
             process.kill()
             process.wait(20)
 
+    def _verb(self, node: int) -> list[str]:
+        return ["serve", "--form"] if node == 0 else ["serve", "--join", self.direct[0]]
+
+    def _advertised(self, node: int) -> str:
+        return f"127.0.0.1:{self._ports[3 * node + 2]}"
+
     def _wait_for_voters(self, voters: int) -> None:
         def are_there() -> bool:
             if any(process.poll() is not None for process in self._processes.values()):
@@ -118,19 +125,21 @@ class HiddenCluster:
 
     def _members(self) -> list[Member]:
         """None while there is no leader."""
-        with contextlib.suppress(HoldfastError), Client(self.direct, deadline=1.0) as client:
+        with contextlib.suppress(HoldfastError), self.direct_client(deadline=1.0) as client:
             return client.cluster.members().members
         return []
 
 
 @contextlib.contextmanager
-def run_hidden_cluster(nodes: int = 3) -> Iterator[HiddenCluster]:
+def run_hidden_cluster(
+    nodes: int = 3, kind: type[HiddenCluster] = HiddenCluster
+) -> Iterator[HiddenCluster]:
     """A hidden cluster, ended in the end."""
     with contextlib.ExitStack() as stack:
         for _ in range(_STARTS_MAX):
             directory = Path(tempfile.mkdtemp(prefix="holdfast-test-"))
             stack.callback(shutil.rmtree, directory, ignore_errors=True)
-            cluster = HiddenCluster(directory, nodes)
+            cluster = kind(directory, nodes)
             stack.callback(cluster.stop)
             try:
                 cluster.start()

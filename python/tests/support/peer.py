@@ -5,7 +5,9 @@ What it reads goes through h2, so that a test sees events; what it sends can be 
 
 from __future__ import annotations
 
+import contextlib
 import socket
+import ssl
 from collections.abc import Iterable
 from concurrent.futures import Future
 from dataclasses import dataclass
@@ -18,8 +20,11 @@ from hpack import Encoder
 from hyperframe.frame import DataFrame, Frame, HeadersFrame
 
 from holdfast._engine import loop
+from holdfast._engine.credential import Credential
 from holdfast._engine.http2 import Connection
+from holdfast._engine.tls import Tls
 from tests.support.cluster import wait_until
+from tests.support.tls import CA, TOKEN, server_context
 
 _SECONDS = 10.0
 E = TypeVar("E", bound=Event)
@@ -108,7 +113,7 @@ class Peer:
             while data := self._sock.recv(1 << 20):
                 self.seen += self.h2.receive_data(data)
                 self.flush()
-        except ConnectionError:
+        except (ConnectionError, ssl.SSLEOFError):
             pass  # It had not read all of what was sent.
 
     def close(self) -> None:
@@ -132,12 +137,21 @@ class Pair:
         self.peer.close()
 
 
-def connected() -> Pair:
+def connected(*, is_secured: bool = False) -> Pair:
     """A connection that both ends have agreed on."""
     ours, theirs = socket.socketpair()
     ours.setblocking(False)
+    tls = Tls(Credential("ci.credential", (), CA, TOKEN)) if is_secured else None
+    if tls is not None:
+        theirs.setblocking(False)
+        theirs = server_context().wrap_socket(
+            theirs, server_side=True, do_handshake_on_connect=False
+        )
+        while not tls.shake_hands(ours):
+            with contextlib.suppress(ssl.SSLWantReadError):
+                theirs.do_handshake()
     made: Future[Connection] = Future()
-    loop.here().call_soon(lambda: made.set_result(Connection(loop.here(), ours)))
+    loop.here().call_soon(lambda: made.set_result(Connection(loop.here(), ours, tls)))
     pair = Pair(made.result(_SECONDS), ours, Peer(theirs))
     pair.peer.await_event(SettingsAcknowledged)
     return pair

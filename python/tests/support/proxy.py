@@ -41,12 +41,13 @@ class Proxy:
     Args:
         target: ``host:port``, which need not listen yet.
         seed: of what is lost.
+        port: to listen on; 0: any free one.
     """
 
-    def __init__(self, target: str, seed: int = 0) -> None:
-        host, _, port = target.rpartition(":")
-        self._target = (host, int(port))
-        self._listener = socket.create_server(("127.0.0.1", 0))
+    def __init__(self, target: str, seed: int = 0, port: int = 0) -> None:
+        host, _, digits = target.rpartition(":")
+        self._target = (host, int(digits))
+        self._listener = socket.create_server(("127.0.0.1", port))
         self._own = self._listener.getsockname()
         self._selector = selectors.DefaultSelector()
         self.address = f"127.0.0.1:{self._own[1]}"

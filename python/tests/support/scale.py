@@ -16,6 +16,8 @@ Amount = TypeVar("Amount")
 
 CI_SLACK = 5
 """How many times as long everything may take at CI scale."""
+variant = ""
+"""Added to the names of figures while a test runs in another mode."""
 
 
 def is_full() -> bool:
@@ -35,6 +37,7 @@ def bound(seconds: float) -> float:
 
 def report(what: str, figure: object) -> None:
     """Notes a figure: prints it, and appends it to the file in ``HOLDFAST_FIGURES``, if set."""
+    what += variant
     print(f"figure: {what}: {figure}")
     path = os.environ.get("HOLDFAST_FIGURES")
     if path:

@@ -135,6 +135,7 @@ async fn run_command(
         .args(&args.command)
         // The fence is valid in this namespace of this cluster only.
         .env("HOLDFAST_ENDPOINTS", endpoints)
+        .env("HOLDFAST_CREDENTIAL", crate::credential::chosen().map_or("".as_ref(), |it| it.path()))
         .env("HOLDFAST_NAMESPACE", &args.call.namespace)
         .env("HOLDFAST_LOCK", held.name())
         .env("HOLDFAST_FENCE", grant.token.to_string())

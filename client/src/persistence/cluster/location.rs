@@ -4,14 +4,32 @@ use std::time::Duration;
 
 use super::WAIT;
 use crate::config::{CALL_TIMEOUT_MAX, ClientConfig};
+use crate::credential::Credential;
 use crate::persistence::error::Error;
 use crate::persistence::uri::Uri;
 
 /// The port of a node that is named without one.
 const PORT: u16 = 7480;
 
-pub(super) fn config_of(uri: &Uri) -> Result<ClientConfig, Error> {
+/// The credential of a `holdfast+tls` store.
+pub(super) fn credential_of(uri: &Uri) -> Result<Option<Credential>, Error> {
+    if uri.scheme != "holdfast+tls" {
+        return Ok(None);
+    }
+    let credential = match uri.query.iter().find(|(name, _)| *name == "credential") {
+        Some((_, path)) => Credential::read(path).map(Some),
+        None => Credential::from_env(),
+    };
+    let missing =
+        || uri.bad("it needs a credential file; add ?credential=PATH, or set HOLDFAST_CREDENTIAL");
+    credential.map_err(|error| uri.bad(error.to_string()))?.ok_or_else(missing).map(Some)
+}
+
+pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<ClientConfig, Error> {
     let mut endpoints = hosts(uri, &uri.authority)?;
+    if let Some(credential) = credential.filter(|_| endpoints.is_empty()) {
+        endpoints.clone_from(&credential.file().endpoints);
+    }
     if endpoints.is_empty() {
         return Err(uri.bad("it has no host; write holdfast://HOST:PORT/NAMESPACE"));
     }
@@ -20,6 +38,8 @@ pub(super) fn config_of(uri: &Uri) -> Result<ClientConfig, Error> {
         match name.as_str() {
             "peers" => endpoints.extend(hosts(uri, value)?),
             "timeout_s" => wait = seconds(uri, value)?,
+            "credential" if credential.is_some() => {}
+            "credential" => return Err(uri.bad("a credential needs the scheme holdfast+tls")),
             unknown => {
                 let known = "the parameters are peers and timeout_s";
                 return Err(uri.bad(format!("unknown parameter {unknown:?}; {known}")));
@@ -38,8 +58,9 @@ pub(super) fn config_of(uri: &Uri) -> Result<ClientConfig, Error> {
 }
 
 /// The URI of a store on a cluster, without its parameters.
-pub(super) fn name_of(config: &ClientConfig) -> String {
-    format!("holdfast://{}/{}", config.endpoints.join(","), config.namespace)
+pub(super) fn name_of(config: &ClientConfig, credential: Option<&Credential>) -> String {
+    let tls = credential.map_or("", |_| "+tls");
+    format!("holdfast{tls}://{}/{}", config.endpoints.join(","), config.namespace)
 }
 
 fn hosts(uri: &Uri, text: &str) -> Result<Vec<String>, Error> {
@@ -80,7 +101,7 @@ mod tests {
     use super::*;
 
     fn config(uri: &str) -> Result<ClientConfig, Error> {
-        config_of(&Uri::parse(uri).unwrap())
+        config_of(&Uri::parse(uri).unwrap(), None)
     }
 
     // P5
@@ -92,7 +113,7 @@ mod tests {
             (made.namespace.as_str(), made.call_timeout),
             ("site", Duration::from_millis(2500))
         );
-        assert_eq!(name_of(&made), "holdfast://a:1,b:7480,c:3,[::1]:4/site");
+        assert_eq!(name_of(&made, None), "holdfast://a:1,b:7480,c:3,[::1]:4/site");
         for plain in ["holdfast://a:1", "holdfast://a:1/"] {
             let made = config(plain).unwrap();
             assert_eq!((made.namespace.as_str(), made.call_timeout), ("default", WAIT));

@@ -37,6 +37,7 @@ use super::tree::Tree;
 use super::uri::Uri;
 use crate::client::Client;
 use crate::config::ClientConfig;
+use crate::credential::Credential;
 use crate::home::ClusterId;
 use crate::rpc::Write;
 
@@ -57,6 +58,7 @@ pub struct ClusterStore {
 struct Inner {
     name: String,
     config: ClientConfig,
+    credential: Option<Credential>,
     local: PerProcess<Local>,
     progress: Progress,
 }
@@ -105,9 +107,13 @@ impl ClusterStore {
     /// errors are reported by the first call.
     #[must_use]
     pub fn new(config: ClientConfig) -> ClusterStore {
-        let name = location::name_of(&config);
+        ClusterStore::with_credential(config, None)
+    }
+
+    fn with_credential(config: ClientConfig, credential: Option<Credential>) -> ClusterStore {
+        let name = location::name_of(&config, credential.as_ref());
         let (local, progress) = (PerProcess::new(), Progress::default());
-        ClusterStore { inner: Arc::new(Inner { name, config, local, progress }) }
+        ClusterStore { inner: Arc::new(Inner { name, config, credential, local, progress }) }
     }
 
     /// As [`ClusterStore::new`], with the connections, session, namespace and time-out of an existing
@@ -117,7 +123,7 @@ impl ClusterStore {
         let mut config = ClientConfig::clone(client.pool().config());
         config.namespace = client.namespace().to_owned();
         config.call_timeout = client.call_timeout();
-        let store = ClusterStore::new(config);
+        let store = ClusterStore::with_credential(config, client.pool().credential());
         let session = Session { client: client.clone(), blocks: Mutex::default() };
         *store.local().lock() = Some(Arc::new(session));
         store
@@ -130,10 +136,17 @@ impl ClusterStore {
     /// Parameters: `peers=HOST:PORT,…` further nodes; `timeout_s=SECONDS` how long calls wait for the
     /// cluster (default 60).
     ///
+    /// A secured cluster has the scheme `holdfast+tls`. The parameter `credential=PATH`, or else the variable
+    /// `HOLDFAST_CREDENTIAL`, names the credential file, which is read now. Its endpoints are the default hosts.
+    ///
     /// # Errors
     /// [`Error::BadUri`].
     pub fn from_uri(uri: &Uri) -> Result<ClusterStore, Error> {
-        location::config_of(uri).map(ClusterStore::new)
+        let credential = location::credential_of(uri)?;
+        Ok(ClusterStore::with_credential(
+            location::config_of(uri, credential.as_ref())?,
+            credential,
+        ))
     }
 
     /// The progress of the transfers of this store.
@@ -149,7 +162,8 @@ impl ClusterStore {
     fn session(&self) -> Arc<Session> {
         let mut session = self.local().lock();
         let made = || {
-            let client = Client::connect(self.inner.config.clone());
+            let client =
+                Client::connect_with(self.inner.config.clone(), self.inner.credential.clone());
             Arc::new(Session { client, blocks: Mutex::default() })
         };
         session.get_or_insert_with(made).clone()

@@ -27,7 +27,7 @@ use super::pieces::{Piece, Queue, WINDOW_PIECES, body_bytes, plan};
 use super::{Progress, Session};
 use crate::deadline::Deadline;
 use crate::endpoint::Endpoint;
-use crate::error::{Answer, Attempt, Cause, Error, Header, Refusal, is_transport_error};
+use crate::error::{Answer, Attempt, Cause, Error, Header, Refusal, spoils_connection};
 use crate::home::ClusterId;
 use crate::persistence::id::Id;
 use crate::persistence::record::Record;
@@ -292,7 +292,7 @@ fn broken(
     connection: &crate::endpoint::Connection,
     status: &Status,
 ) -> Broken {
-    if is_transport_error(status) {
+    if spoils_connection(status) {
         endpoint.forget(connection);
     }
     Broken::Answer(Answer::from_status(status))

@@ -1,7 +1,7 @@
-//! Measures three Holdfast nodes beside three nodes of etcd or of another release, taking turns, and prints a
-//! table in Markdown.
+//! Measures three Holdfast nodes beside three nodes of etcd, of another release or with TLS, taking turns, and
+//! prints a table in Markdown.
 //!
-//! `holdfast-beside etcd|PROGRAM [SECONDS] [ROUNDS]`: each workload and number of clients is measured so often, for
+//! `holdfast-beside etcd|tls|PROGRAM [SECONDS] [ROUNDS]`: each workload and number of clients is measured so often, for
 //! so many seconds on each of the two. The median of each is printed, and of the ratios within a round: whatever
 //! else a machine does slows both. Clients have a connection each, and those of etcd use its leader.
 
@@ -117,7 +117,7 @@ fn plus_one(old: Option<&[u8]>) -> u64 {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
-    let other = args.next().context("etcd, or the program of another release")?;
+    let other = args.next().context("etcd, tls, or the program of another release")?;
     let mut number = |default: u64| args.next().map_or(Ok(default), |text| text.parse::<u64>());
     let seconds = Duration::from_secs(number(3).context("SECONDS")?);
     let rounds = number(5).context("ROUNDS")?;
@@ -126,10 +126,16 @@ async fn main() -> anyhow::Result<()> {
         let etcd = Etcd::start().await?;
         (etcd.version().to_owned(), System::Etcd(etcd), &MEASURED[..])
     } else {
-        let options = Options { program: Some(other.into()), ..Options::default() };
+        let secured = other == "tls";
+        let options =
+            Options { secured, program: (!secured).then(|| other.into()), ..Options::default() };
         let cluster = Box::new(Cluster::start(3, options).await?);
         // Every release has puts.
-        ("other release".to_owned(), System::Holdfast(cluster), &MEASURED[..1])
+        (
+            if secured { "with TLS" } else { "other release" }.to_owned(),
+            System::Holdfast(cluster),
+            &MEASURED[..1],
+        )
     };
     let systems = [System::Holdfast(Box::new(Cluster::start_three().await?)), other];
     println!("| operation | clients | Holdfast | {version} | ratio | Holdfast CPU | its CPU |");

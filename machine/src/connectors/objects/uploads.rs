@@ -27,6 +27,7 @@ use crate::ground::Bytes;
 use crate::ground::chunks::{self, Hash};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::limits::{OBJECT_BYTES_MAX, UPLOADS_MAX};
+use crate::ground::owners::Owned;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 
@@ -71,6 +72,7 @@ pub(crate) fn open(txn: &mut Txn<'_>, namespace: &str, idle_ms: u64) -> Result<u
     let namespace = namespace.to_owned();
     let upload = Upload { namespace, idle_ms, deadline_ms, objects: 0, committed: None };
     UPLOADS.put(txn, id, &upload)?;
+    Owned::Upload.inherit(txn, id)?;
     DEADLINES.put(txn, (deadline_ms, id), &())?;
     Ok(id)
 }
@@ -231,6 +233,7 @@ pub(crate) fn clear(txn: &mut Txn<'_>, id: u64, rows: &mut u64) -> Result<(), Fa
     }
     if *rows > 0 {
         UPLOADS.delete(txn, id);
+        Owned::Upload.forget(txn, id);
         DEADLINES.delete(txn, (upload.deadline_ms, id));
         if let Some(revision) = upload.committed {
             SETTLING.delete(txn, revision);

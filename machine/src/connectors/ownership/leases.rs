@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::limits;
+use crate::ground::owners::Owned;
 #[cfg(feature = "plant")]
 use crate::ground::plant::{self, Plant};
 use crate::ground::refusal::{Field, Refusal};
@@ -116,6 +117,7 @@ pub(crate) fn open(
         renewed_wall_ms,
     };
     put(txn, id, &lease)?;
+    Owned::Lease.inherit(txn, id)?;
     Ok(id)
 }
 
@@ -146,6 +148,7 @@ fn put(txn: &mut Txn<'_>, id: u64, lease: &Lease) -> Result<(), Fault> {
 pub(crate) fn remove(txn: &mut Txn<'_>, id: u64, lease: &Lease) {
     DEADLINES.delete(txn, (lease.deadline_ms, id));
     LEASES.delete(txn, id);
+    Owned::Lease.forget(txn, id);
 }
 
 /// A lease that must have its rows, because another row names it; lapsed or not.

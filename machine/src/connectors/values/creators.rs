@@ -32,6 +32,7 @@ use crate::ground::limits::{
     CREATORS_PER_ITEM_MAX,
 };
 use crate::ground::operation::{Context, Operation};
+use crate::ground::owners::Owned;
 use crate::ground::refusal::{Field, Refusal, check_bounds, check_id, check_name};
 use crate::ground::rows::State;
 use crate::ground::table::{self, Described, Table, Txn, Value, View};
@@ -265,6 +266,7 @@ fn ask(txn: &mut Txn<'_>, item: Item<'_>, ttl_ms: u64, wait_ms: u64) -> Result<R
     let token = txn.revision;
     let deadline_ms = txn.clock_ms.saturating_add(if ahead == 0 { ttl_ms } else { wait_ms });
     put(txn, item, token, Place { ttl_ms, deadline_ms })?;
+    Owned::Creation.inherit(txn, token)?;
     if ahead > 0 {
         return Ok(Reply::Waiting { token, ahead });
     }
@@ -338,6 +340,7 @@ fn put(txn: &mut Txn<'_>, item: Item<'_>, token: u64, place: Place) -> Result<()
 fn remove(txn: &mut Txn<'_>, (namespace, object, name): Item<'_>, token: u64, place: Place) {
     DEADLINES.delete(txn, (place.deadline_ms, token));
     QUEUES.delete(txn, (namespace, object, name, token));
+    Owned::Creation.forget(txn, token);
 }
 
 fn first(view: View<'_>, item: Item<'_>) -> Result<Option<(u64, Place)>, Fault> {

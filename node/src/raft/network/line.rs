@@ -7,34 +7,22 @@
 //! but for a proxy that hands each call to another node; that is what the names in each call and
 //! each answer are for.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_proto::peer;
 use holdfast_proto::peer::peer_client::PeerClient;
-use hyper_util::rt::TokioIo;
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tonic::metadata::{MetadataMap, MetadataValue};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::MESSAGE_BYTES_MAX;
+use super::{Dialer, MESSAGE_BYTES_MAX};
 use crate::raft::peer::Own;
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant};
 
-/// How long a connection may take; a node on the same network answers within milliseconds.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// How long who answers may take to say who it is.
 const HELLO_MAX: Duration = Duration::from_millis(500);
-/// Pings on every connection, also idle ones: a peer that is gone without a word is noticed after
-/// the sum of the two.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-const KEEPALIVE_MAX: Duration = Duration::from_secs(2);
-/// HTTP/2 flow control: one whole message may be on its way.
-const WINDOW_BYTES: u32 = 16 << 20;
 
 /// The metadata keys by which calls say who calls whom, and answers who gives them.
 pub(crate) mod keys {
@@ -52,8 +40,7 @@ pub(crate) mod keys {
 pub(crate) struct Way {
     to: u64,
     roster: Arc<Roster>,
-    /// Where connections come from, if it was said.
-    source: Option<IpAddr>,
+    dialer: Dialer,
     /// Held while it is dialled, so that there is one connection.
     line: Arc<tokio::sync::Mutex<Option<Line>>>,
     /// When and why it was last out of reach.
@@ -70,11 +57,13 @@ pub(crate) struct Line {
     nonce: u64,
     /// Whether the node's release names itself in each answer.
     names_itself: bool,
+    /// Whether this node was secured when it dialled.
+    is_secured: bool,
 }
 
 impl Way {
-    pub(crate) fn new(to: u64, roster: Arc<Roster>, source: Option<IpAddr>) -> Way {
-        Way { to, roster, source, line: Arc::default(), unreached: Arc::default() }
+    pub(crate) fn new(to: u64, roster: Arc<Roster>, dialer: Dialer) -> Way {
+        Way { to, roster, dialer, line: Arc::default(), unreached: Arc::default() }
     }
 
     /// The connection to the member, made now if there is none.
@@ -82,6 +71,7 @@ impl Way {
         let mut line = self.line.lock().await;
         if let Some(open) = &*line
             && self.leads_there(open)
+            && open.is_secured == self.dialer.security.is_secured()
         {
             return Ok(open.clone());
         }
@@ -118,10 +108,9 @@ impl Way {
     }
 
     async fn dial_at(&self, endpoint: &str) -> Result<Line, String> {
-        let channel = connect(endpoint, self.source).await?;
+        let is_secured = self.dialer.security.is_secured();
         let greeting = self.roster.greeting(Some(self.to));
-        let hello = greet(&channel, self.roster.own(), greeting).await;
-        let hello = hello.map_err(|cause| format!("{endpoint}: {cause}"))?;
+        let (channel, hello) = hello(&self.roster, &self.dialer, endpoint, greeting).await?;
         let (roster, to, said, place) =
             (Arc::clone(&self.roster), self.to, hello.clone(), endpoint.to_owned());
         let recognised = runtime::blocking(move || roster.recognise(to, &place, &said)).await;
@@ -136,6 +125,7 @@ impl Way {
             incarnation: hello.incarnation,
             nonce: hello.nonce,
             names_itself: hello.level >= 2,
+            is_secured,
         })
     }
 
@@ -236,76 +226,26 @@ async fn greet(
     }
 }
 
-/// Who listens at an endpoint, whoever it is.
+/// A new connection, and who listens there. A secured node takes no answer from a stranger.
 pub(super) async fn hello(
     roster: &Roster,
-    source: Option<IpAddr>,
+    dialer: &Dialer,
     endpoint: &str,
     greeting: peer::HelloRequest,
-) -> Result<peer::HelloResponse, String> {
-    greet(&connect(endpoint, source).await?, roster.own(), greeting).await
-}
-
-/// One connection, which ends for good when it breaks.
-async fn connect(endpoint: &str, source: Option<IpAddr>) -> Result<Channel, String> {
-    let failed = |cause: String| format!("{endpoint}: {cause}");
-    let stream = reach(endpoint, source).await.map_err(|error| failed(error.to_string()))?;
-    let once = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
-    let connector = tower::service_fn(move |_| {
-        let stream = once.lock().expect("no code panics while it holds this lock").take();
-        std::future::ready(stream.ok_or_else(|| io::Error::other("the connection broke")))
-    });
-    // Where it leads is decided; the name only goes into the requests.
-    let settings = Endpoint::from_static("http://holdfast")
-        .http2_keep_alive_interval(KEEPALIVE_EVERY)
-        .keep_alive_timeout(KEEPALIVE_MAX)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES);
-    let channel = settings.connect_with_connector(connector);
-    match runtime::until(runtime::now() + CONNECT_MAX, channel).await {
-        Some(channel) => channel.map_err(|error| failed(chain(&error))),
-        None => Err(failed("no answer".to_owned())),
-    }
-}
-
-/// Looks the endpoint up and tries each address that it has.
-async fn reach(endpoint: &str, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let looked_up = runtime::until(runtime::now() + CONNECT_MAX, lookup_host(endpoint)).await;
-    let addresses =
-        looked_up.unwrap_or_else(|| Err(io::Error::other("cannot look up its name: no answer")))?;
-    let mut failed = io::Error::other("its name has no address");
-    for address in addresses {
-        let connecting = runtime::until(runtime::now() + CONNECT_MAX, open(address, source)).await;
-        match connecting.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failed = error,
+) -> Result<(Channel, peer::HelloResponse), String> {
+    let (channel, key) =
+        dialer.peer(endpoint).await.map_err(|error| format!("{endpoint}: {error}"))?;
+    let answer = greet(&channel, roster.own(), greeting).await;
+    let mut answer = answer.map_err(|cause| format!("{endpoint}: {cause}"))?;
+    if let Some(key) = key {
+        answer.key = key;
+        if !roster.believe(&answer) {
+            let why = format!("it does not have the key of n{}", answer.node_id);
+            crate::audit::refused(format_args!("the answer from {endpoint}"), &why);
+            return Err(format!("{endpoint}: {why}"));
         }
     }
-    Err(failed)
-}
-
-async fn open(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket.set_nodelay(true)?;
-    if let Some(source) = source {
-        socket.bind(SocketAddr::new(source, 0))?;
-    }
-    socket.connect(address).await
-}
-
-/// An error with its causes, which tonic keeps apart.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
+    Ok((channel, answer))
 }
 
 fn limited(channel: Channel) -> PeerClient<Channel> {

@@ -9,6 +9,7 @@
 //! the first request is always pulled before anything is dialled.
 
 mod beat;
+mod dial;
 mod line;
 mod peers;
 mod snapshot;
@@ -38,6 +39,7 @@ use super::peer::SnapshotCounters;
 use super::roster::Roster;
 use super::types::{Member, Snapshot, TypeConfig, Vote};
 use crate::runtime::{self, Instant, Pace};
+pub(crate) use dial::{Dialer, Expected};
 use line::{Line, Way};
 pub(crate) use line::{keys, number};
 pub(crate) use peers::{ForwardStream, Peers};

@@ -1,7 +1,6 @@
 //! The calls between nodes that are not Raft's own.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,10 +9,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::Dialer;
 use super::line::{self, Line, Way};
 use crate::raft::peer::{Own, PeerError};
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant};
+use crate::security::Security;
 
 /// For how long a leader that could not be reached is not dialled again for writes: while it is dead
 /// and no other is elected, every waiting call comes by here again and again.
@@ -23,18 +24,25 @@ const REDIAL_FORWARD_AFTER: Duration = Duration::from_millis(20);
 #[derive(Clone)]
 pub(crate) struct Peers {
     roster: Arc<Roster>,
-    /// Where connections come from, if it was said.
-    source: Option<IpAddr>,
+    dialer: Dialer,
     ways: Arc<Mutex<BTreeMap<u64, Way>>>,
 }
 
 impl Peers {
-    pub(crate) fn new(roster: Roster, source: Option<IpAddr>) -> Peers {
-        Peers { roster: Arc::new(roster), source, ways: Arc::default() }
+    pub(crate) fn new(roster: Roster, dialer: Dialer) -> Peers {
+        Peers { roster: Arc::new(roster), dialer, ways: Arc::default() }
     }
 
     pub(crate) fn roster(&self) -> &Arc<Roster> {
         &self.roster
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    pub(crate) fn security(&self) -> &Arc<Security> {
+        &self.dialer.security
     }
 
     pub(crate) fn own(&self) -> &Own {
@@ -43,7 +51,7 @@ impl Peers {
 
     /// A way to a member with a connection of its own.
     pub(super) fn way(&self, to: u64) -> Way {
-        Way::new(to, Arc::clone(&self.roster), self.source)
+        Way::new(to, Arc::clone(&self.roster), self.dialer.clone())
     }
 
     /// The way to a member that all small calls share, votes among them: openraft asks for a new client
@@ -153,9 +161,9 @@ impl Peers {
         greeting: peer::HelloRequest,
         deadline: Instant,
     ) -> Result<peer::HelloResponse, String> {
-        let hello = line::hello(&self.roster, self.source, endpoint, greeting);
+        let hello = line::hello(&self.roster, &self.dialer, endpoint, greeting);
         let answered = runtime::until(deadline, hello).await;
-        answered.unwrap_or_else(|| Err(format!("{endpoint}: no answer in time")))
+        Ok(answered.ok_or_else(|| format!("{endpoint}: no answer in time"))??.1)
     }
 
     /// Opens the stream on which writes travel to the leader. The connection is made first, so

@@ -50,7 +50,10 @@ class Link:
         self.location = location
         self._home = home
         self.engine = Engine(
-            location.endpoints, deadline=location.wait, session_idle=location.session_idle
+            location.endpoints,
+            deadline=location.wait,
+            session_idle=location.session_idle,
+            credential=location.credential,
         )
         self.lock = threading.Lock()
         """Protects the ids."""
@@ -116,6 +119,9 @@ class Link:
         if isinstance(error, Refused):
             if error.reason == "UNISSUED_ID" and "object_id" in error.fields:
                 raise UnissuedId(error.fields["object_id"], name) from error
+            if error.reason == "TLS_REQUIRED":
+                why = "the cluster is secured; write holdfast+tls:///NAMESPACE?credential=PATH"
+                raise StoreRefused(name, error.reason, why) from error
             raise StoreRefused(name, error.reason, error.message) from error
         waited = time.monotonic() - began
         raise StoreUnavailable(name, waited, str(error), error.applied) from error

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
+from holdfast._engine.credential import NOT_A_PATH, VARIABLE, is_secret, path_of
 from holdfast.persistence.uri import Uri
 
 WAIT = 60.0
@@ -15,6 +16,7 @@ _WAIT_MAX = 43_200.0
 _PORT = 7480
 """The default port."""
 _SESSION_IDLE = 600.0
+_SECURED = "holdfast+tls"
 
 
 @dataclass(frozen=True)
@@ -22,42 +24,60 @@ class Location:
     """A cluster, and a namespace in it."""
 
     endpoints: tuple[str, ...]
-    """The nodes to contact first, as ``host:port``."""
+    """The nodes to contact first, as ``host:port``; if empty, those in the credential file."""
     namespace: str = "default"
     wait: float = WAIT
     """The timeout of calls, in seconds."""
+    credential: str | None = None
+    """The path of the credential file; None for plain text."""
 
     @classmethod
     def of(cls, uri: Uri) -> Location:
-        """Parses ``holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE``.
+        """Parses ``holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE``, also with ``holdfast+tls``.
 
         Raises:
             BadUri: The message says what is wrong.
         """
         endpoints = _hosts(uri, uri.authority)
-        if not endpoints:
+        is_secured = uri.scheme == _SECURED
+        if not endpoints and not is_secured:
             raise uri.bad("it has no host; write holdfast://HOST:PORT/NAMESPACE")
-        wait = WAIT
+        wait, file = WAIT, None
         for name, value in uri.query:
             if name == "peers":
                 endpoints += _hosts(uri, value)
             elif name == "timeout_s":
                 wait = _seconds(uri, value)
+            elif name == "credential":
+                if not is_secured:
+                    raise uri.bad(f"a credential needs TLS; write {_SECURED}://")
+                file = value
             else:
-                known = "the parameters are peers and timeout_s"
+                others = "credential, peers" if is_secured else "peers"
+                known = f"the parameters are {others} and timeout_s"
                 raise uri.bad(f"unknown parameter {name!r}; {known}")
         namespace = uri.path[1:] or "default"
-        return cls(tuple(endpoints), namespace, wait)
+        return cls(tuple(endpoints), namespace, wait, _path(uri, file) if is_secured else None)
 
     @property
     def name(self) -> str:
         """The URI, without its parameters."""
-        return f"holdfast://{','.join(self.endpoints)}/{self.namespace}"
+        scheme = "holdfast" if self.credential is None else _SECURED
+        return f"{scheme}://{','.join(self.endpoints)}/{self.namespace}"
 
     @property
     def session_idle(self) -> float:
         """The idle time of the session, in seconds. A write may take half of it."""
         return max(_SESSION_IDLE, 2 * self.wait)
+
+
+def _path(uri: Uri, given: str | None) -> str:
+    path = path_of(given)
+    if path is None:
+        raise uri.bad(f"it has no credential; add ?credential=PATH, or set {VARIABLE}")
+    if is_secret(path):
+        raise uri.bad(NOT_A_PATH)
+    return path
 
 
 def _hosts(uri: Uri, text: str) -> list[str]:

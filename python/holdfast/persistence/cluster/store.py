@@ -31,6 +31,8 @@ class ClusterStore(ObjectStore):
             namespace ``default``. One reachable node is enough; the client learns the others.
             Parameters: ``peers=HOST:PORT,…`` further nodes; ``timeout_s=SECONDS`` how long calls
             wait for the cluster.
+            For a secured cluster: ``holdfast+tls://[HOST:PORT,…]/NAMESPACE[?credential=PATH]``. The
+            default file is ``HOLDFAST_CREDENTIAL``, and the default hosts are those in the file.
         options: See :class:`~holdfast.persistence.objects.ObjectStore`.
 
     Raises:

@@ -1,0 +1,152 @@
+//! `holdfast clients`: the credentials of a secured cluster.
+//!
+//! Invariant: a file is written before the cluster learns of its token, and stays unless the cluster has certainly
+//! not accepted it. A lost answer therefore never loses a credential.
+
+use std::path::{Path, PathBuf};
+
+use holdfast_proto::secrets::CredentialFile;
+use holdfast_proto::v1::{self, CredentialRole};
+use serde_json::{Value, json};
+
+use super::form::quoted;
+use crate::args::{ClientsArgs, ClientsVerb, NewClient, RoleName};
+use crate::codes::{Code, Exit};
+use crate::connect::Connection;
+use crate::credential;
+use crate::errors::{Failure, Outcome};
+use crate::output::{Output, table};
+
+pub(crate) async fn run(args: &ClientsArgs, output: Output) -> Outcome<Exit> {
+    let connection = Connection::open(&args.call, output).await?;
+    let trust = connection.client.trust();
+    match &args.verb {
+        Some(ClientsVerb::Add(new)) => add(&connection, new, &args.call.namespace, output).await?,
+        Some(ClientsVerb::Remove { name }) => {
+            connection.call(trust.remove(name)).await?;
+            output.answer(
+                &format!("removed {name}"),
+                || json!({ "schema": "holdfast.clients.remove/v1", "name": name }),
+            );
+        }
+        Some(ClientsVerb::List) | None => {
+            let mut all = connection.call(trust.list()).await?.credentials;
+            all.sort_by(|one, other| one.name.cmp(&other.name));
+            let mut rows = table(&["NAME", "ROLE", "NAMESPACES"]);
+            for credential in &all {
+                rows.add_row([
+                    &credential.name,
+                    role(credential),
+                    &credential.namespaces.join(","),
+                ]);
+            }
+            output.list("holdfast.clients/v1", "clients", &rows, all.iter().map(row).collect());
+        }
+    }
+    Ok(Exit::Done)
+}
+
+async fn add(
+    connection: &Connection,
+    new: &NewClient,
+    namespaces: &str,
+    output: Output,
+) -> Outcome<()> {
+    let credential = credential_of(new, namespaces)?;
+    let file = CredentialFile::new(&new.name, endpoints(connection).await?, &own()?.ca);
+    let path = new.file.clone().unwrap_or_else(|| file_name(&new.name));
+    write_new(&file, &path)?;
+    let added =
+        connection.call(connection.client.trust().add(credential.clone(), &file.token)).await;
+    added.map_err(|failure| take_back(failure, &[&path]))?;
+    output.answer(
+        &format!(
+            "added {} ({}); its credential is in {}",
+            new.name,
+            role(&credential),
+            quoted(&path)
+        ),
+        || {
+            let mut json = row(&credential);
+            json["schema"] = json!("holdfast.clients.add/v1");
+            json["file"] = json!(path.to_string_lossy());
+            json
+        },
+    );
+    Ok(())
+}
+
+fn credential_of(new: &NewClient, namespaces: &str) -> Outcome<v1::Credential> {
+    let listed = || namespaces.split(',').map(|name| name.trim().to_owned()).collect();
+    let (role, namespaces) = match new.role {
+        RoleName::Client if new.read_only => (CredentialRole::ReadOnly, listed()),
+        RoleName::Client => (CredentialRole::Client, listed()),
+        RoleName::Admin | RoleName::Monitor if new.read_only || namespaces != "default" => {
+            return Err(Failure::new(
+                Code::Usage,
+                "only a client can be limited to reading or to namespaces",
+            )
+            .help("omit --role; or omit --read-only, --namespace and HOLDFAST_NAMESPACE"));
+        }
+        RoleName::Admin => (CredentialRole::Admin, Vec::new()),
+        RoleName::Monitor => (CredentialRole::Monitor, Vec::new()),
+    };
+    Ok(v1::Credential { name: new.name.clone(), role: role.into(), namespaces })
+}
+
+/// The credential of this command. A cluster that has answered without one is not secured.
+pub(super) fn own() -> Outcome<&'static CredentialFile> {
+    credential::chosen().map(|chosen| chosen.file()).ok_or_else(|| {
+        Failure::new(Code::Refused, "this cluster is not secured, so it has no credentials")
+            .help("secure it first: holdfast trust secure")
+    })
+}
+
+/// The client endpoints of all members.
+pub(super) async fn endpoints(connection: &Connection) -> Outcome<Vec<String>> {
+    Ok(connection.endpoints_of(&connection.call(connection.client.cluster().members()).await?))
+}
+
+/// A name never leads to another directory, even before the cluster has checked it.
+pub(super) fn file_name(name: &str) -> PathBuf {
+    format!("{}.credential", name.replace('/', "_")).into()
+}
+
+pub(super) fn write_new(file: &CredentialFile, path: &Path) -> Outcome<()> {
+    if path.symlink_metadata().is_ok() {
+        return Err(Failure::new(Code::LocalFiles, format!("{} already exists", path.display()))
+            .help("move it away, or name another place; a credential file is never overwritten"));
+    }
+    file.write(path).map_err(|error| Failure::file("write", path, &error))
+}
+
+/// Removes the files of a change that has certainly failed.
+pub(super) fn take_back(failure: Failure, paths: &[impl AsRef<Path>]) -> Failure {
+    if failure.code == Code::OutcomeUnknown
+        && let Some(path) = paths.first()
+    {
+        let file = quoted(path.as_ref());
+        return failure.help(format!(
+            "keep what was written, and try it: holdfast status --credential {file}"
+        ));
+    }
+    for path in paths {
+        // One that stays is useless, and the next attempt names it.
+        let _useless = std::fs::remove_file(path);
+    }
+    failure
+}
+
+fn role(credential: &v1::Credential) -> &'static str {
+    match credential.role() {
+        CredentialRole::Admin => "admin",
+        CredentialRole::Client => "client",
+        CredentialRole::ReadOnly => "read-only",
+        CredentialRole::Monitor => "monitor",
+        CredentialRole::Unspecified => "unknown",
+    }
+}
+
+fn row(credential: &v1::Credential) -> Value {
+    json!({ "name": credential.name, "role": role(credential), "namespaces": credential.namespaces })
+}

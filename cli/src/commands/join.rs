@@ -1,0 +1,64 @@
+//! `holdfast join`: a node that enters a secured cluster with a join line.
+
+use std::io::{self, BufRead as _, Read as _, Seek as _, Write as _};
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::os::unix::process::CommandExt as _;
+
+use holdfast_node::config::CLIENT_PORT;
+use holdfast_node::{Access, Protection, own_ip};
+use holdfast_proto::secrets::{JoinLine, TEXT_BYTES_MAX};
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use crate::args::JoinArgs;
+use crate::codes::{Code, Exit};
+use crate::errors::{Failure, Outcome};
+use crate::{config_file, serve};
+
+pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
+    let bad = |what: &str| {
+        Failure::new(Code::BadJoinLine, what)
+            .help("copy the whole line again, or get a new one: holdfast members invite")
+    };
+    let mistyped = || bad("the join line is mistyped or incomplete");
+    if args.line != "-" {
+        let Err(error) =
+            restart_without(&args.line, &JoinLine::decode(&args.line).ok_or_else(mistyped)?);
+        let failure = bad("cannot take the join line out of the process list");
+        return Err(failure
+            .cause(error.to_string())
+            .help("give it to holdfast join - on standard input"));
+    }
+    let text =
+        first_line().map_err(|error| bad("cannot read the join line").cause(error.to_string()))?;
+    let line = JoinLine::decode(&text).ok_or_else(mistyped)?;
+    let (mut serve, file) = (args.serve.clone(), config_file::of(args.serve.config.as_deref())?);
+    serve.join.extend(line.endpoints.iter().cloned());
+    serve.client_addr = serve.client_addr.or(file.client_addr).or_else(|| towards(&line.endpoints));
+    let mut access = Access::default();
+    (access.protection, access.only_join) = (Protection::Invited(line), args.no_start);
+    serve::run_with(&serve, file, access)
+}
+
+/// Replaces this process with `holdfast join -`, because every user can read the arguments of a running node.
+fn restart_without(argument: &str, line: &JoinLine) -> io::Result<std::convert::Infallible> {
+    let mut input = std::fs::File::from(memfd_create("join", MemfdFlags::CLOEXEC)?);
+    input.write_all(line.encode().as_bytes())?;
+    input.rewind()?;
+    let words =
+        std::env::args_os().skip(1).map(|word| if word == argument { "-".into() } else { word });
+    Err(std::process::Command::new(std::env::current_exe()?).args(words).stdin(input).exec())
+}
+
+/// The first line of standard input that is not blank, so that pasting needs no end of file.
+fn first_line() -> io::Result<String> {
+    let mut lines = io::stdin().lock().take(TEXT_BYTES_MAX).lines();
+    let first = lines.find(|line| !line.as_ref().is_ok_and(|line| line.trim().is_empty()));
+    first.transpose().map(Option::unwrap_or_default)
+}
+
+/// The client port at the address from which this machine reaches the cluster.
+fn towards(endpoints: &[String]) -> Option<SocketAddr> {
+    let mut addresses =
+        endpoints.iter().filter_map(|endpoint| endpoint.to_socket_addrs().ok()).flatten();
+    addresses.find_map(own_ip).map(|ip| SocketAddr::new(ip, CLIENT_PORT))
+}

@@ -1,0 +1,153 @@
+//! `holdfast trust`: securing a cluster, and replacing its CA.
+//!
+//! Both close the connection that asks for them, so the answer may be lost. The command therefore writes the new
+//! files first, and is done when the cluster accepts one of them.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use holdfast_client::{Client, ClientConfig, Credential, Error};
+use holdfast_node::new_authority;
+use holdfast_proto::secrets::CredentialFile;
+use serde_json::json;
+
+use super::clients::{self, file_name, take_back, write_new};
+use super::form::quoted;
+use crate::args::{TrustArgs, TrustVerb};
+use crate::codes::{Code, Exit};
+use crate::connect::{self, Connection};
+use crate::errors::{Failure, Outcome};
+use crate::output::Output;
+use crate::probe::{NODE_WITHIN, Probe};
+use crate::{credential, endpoints};
+
+/// The name that a cluster gives its first credential.
+const FIRST_ADMIN: &str = "admin";
+/// Pause before a node is asked again whether it accepts the new credential.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) async fn run(args: &TrustArgs, output: Output) -> Outcome<Exit> {
+    if endpoints::local(&args.call.cluster)?.is_some() {
+        return Err(Failure::new(Code::Usage, "the cluster of holdfast up stays on loopback, without credentials")
+            .help("name another cluster with --endpoints; to try TLS on one machine: holdfast serve --form --secure"));
+    }
+    let connection = Connection::open(&args.call, output).await?;
+    let members = clients::endpoints(&connection).await?;
+    let seen = Probe::new(&connection.client.endpoints()).all(NODE_WITHIN).await;
+    let running =
+        seen.into_iter().filter_map(|(endpoint, seen)| seen.ok().map(|_| endpoint)).collect();
+    let change = Change { members, running, timeout: args.call.timeout() };
+    match &args.verb {
+        TrustVerb::Secure { file } => {
+            change.secure(&connection.client, file).await?;
+            let text = format!(
+                "Secured. Clients are refused until they have a credential.\n\n  \
+                 Next    holdfast clients add NAME --credential {}",
+                quoted(file)
+            );
+            output.answer(
+                &text,
+                || json!({ "schema": "holdfast.trust.secure/v1", "file": file.to_string_lossy() }),
+            );
+        }
+        TrustVerb::Renew { dir } => {
+            clients::own()?;
+            let all = connection.call(connection.client.trust().list()).await?.credentials;
+            let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+            made.map_err(|error| Failure::file("create", dir, &error))?;
+            let files: Vec<_> =
+                all.iter().map(|it| (it.name.as_str(), dir.join(file_name(&it.name)))).collect();
+            change.renew(&connection.client, &files).await?;
+            let text = format!(
+                "Renewed. Replace each client's credential file with its new one from {}.",
+                quoted(dir)
+            );
+            let files: Vec<_> = files.iter().map(|(_, path)| path.to_string_lossy()).collect();
+            output.answer(&text, || json!({ "schema": "holdfast.trust.renew/v1", "files": files }));
+        }
+    }
+    Ok(Exit::Done)
+}
+
+struct Change {
+    /// The endpoints for the new files.
+    members: Vec<String>,
+    /// The endpoints that answered before the change.
+    running: Vec<String>,
+    timeout: Duration,
+}
+
+impl Change {
+    async fn secure(&self, client: &Client, path: &Path) -> Outcome<()> {
+        let authority = new_authority();
+        let file = CredentialFile::new(FIRST_ADMIN, self.members.clone(), &authority.certificate);
+        write_new(&file, path)?;
+        let secured = self.carry_out(client.trust().secure(authority, &file.token), path).await;
+        let admin = secured.map_err(|failure| match failure.code == Code::OutcomeUnknown {
+            true => failure.help(format!(
+                "if the cluster accepts {}, finish with holdfast trust renew",
+                quoted(path)
+            )),
+            false => take_back(failure, &[path]),
+        })?;
+        // The key of that CA has travelled in plain text.
+        let next = path.with_added_extension("new");
+        self.renew(&admin, &[(FIRST_ADMIN, next.clone())]).await.map_err(|failure| {
+            let (first, second) = (quoted(path), quoted(&next));
+            failure.help(format!("the cluster is secured; run holdfast trust renew with {first}, or else with {second}"))
+        })?;
+        std::fs::rename(&next, path).map_err(|error| Failure::file("rename", &next, &error))
+    }
+
+    async fn renew(&self, client: &Client, names: &[(&str, PathBuf)]) -> Outcome<()> {
+        let (authority, mut files, mut paths) = (new_authority(), Vec::new(), Vec::new());
+        for (name, path) in names {
+            let file = CredentialFile::new(name, self.members.clone(), &authority.certificate);
+            write_new(&file, path).map_err(|failure| take_back(failure, &paths))?;
+            files.push(file);
+            paths.push(path);
+        }
+        let first =
+            paths.first().ok_or_else(|| Failure::bug("a secured cluster has no credential"))?;
+        let renewed = self.carry_out(client.trust().renew(authority, &files), first).await;
+        renewed.map(drop).map_err(|failure| take_back(failure, &paths))
+    }
+
+    /// Makes a call, and waits until the running nodes accept the credential at `path`. Returns a client with it.
+    async fn carry_out(
+        &self,
+        call: impl Future<Output = Result<(), Error>>,
+        path: &Path,
+    ) -> Outcome<Client> {
+        let config =
+            ClientConfig { call_timeout: self.timeout, ..ClientConfig::new(&self.running) };
+        let client = Client::connect_with(
+            config,
+            Some(Credential::read(path).map_err(credential::unusable)?),
+        );
+        if self.running.is_empty() {
+            return Err(
+                Failure::new(Code::Unreachable, "no node answered").help("see holdfast status")
+            );
+        }
+        let accepted = async {
+            for endpoint in &self.running {
+                tokio::time::sleep(ASK_EVERY).await;
+                while client.trust().security(endpoint).await.is_err() {
+                    tokio::time::sleep(ASK_EVERY).await;
+                }
+            }
+        };
+        let refused = async {
+            call.await.err().filter(|error| !matches!(error, Error::OutcomeUnknown { .. }))
+        };
+        tokio::select! {
+            Some(error) = refused => Err(connect::failure(&error)),
+            accepted = tokio::time::timeout(self.timeout, accepted) => match accepted {
+                Ok(()) => Ok(client.clone()),
+                Err(_) => Err(Failure::new(Code::OutcomeUnknown, "not all nodes have accepted the new credential in time")),
+            },
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Credentials, invitations and the CA of a secured cluster.
+
+use std::time::Duration;
+
+use holdfast_proto::secrets::{CredentialFile, JoinLine, Token};
+use holdfast_proto::v1 as proto;
+
+use crate::client::Client;
+use crate::error::Error;
+
+/// The calls behind `holdfast clients`, `holdfast trust` and `holdfast members invite`. Cloning is cheap.
+///
+/// All but [`Trust::security`] need an admin. Only the hashes of tokens are sent.
+#[derive(Debug, Clone)]
+pub struct Trust {
+    pub(crate) client: Client,
+}
+
+impl Trust {
+    /// Asks one node, once, how it protects its connections.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`]; refused as `UNIMPLEMENTED` by a release without TLS.
+    pub async fn security(&self, endpoint: &str) -> Result<proto::Security, Error> {
+        Ok(self.client.ask(endpoint, proto::GetSecurityRequest {}).await?.security())
+    }
+
+    /// Lists the credentials and the invitations. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn list(&self) -> Result<proto::ListTrustResponse, Error> {
+        self.client.read(proto::ListTrustRequest {}).await
+    }
+
+    /// Adds a credential.
+    ///
+    /// # Errors
+    /// As for any write; refused as `CREDENTIAL_EXISTS` if its name has another token.
+    pub async fn add(&self, credential: proto::Credential, token: &Token) -> Result<(), Error> {
+        let (credential, token_hash) = (Some(credential), token.hash().to_vec());
+        self.client
+            .administer(proto::AddCredentialRequest { credential, token_hash })
+            .await
+            .map(drop)
+    }
+
+    /// Removes a credential, and ends its streams.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CREDENTIAL` or `LAST_ADMIN`.
+    pub async fn remove(&self, name: &str) -> Result<(), Error> {
+        self.client
+            .administer(proto::RemoveCredentialRequest { name: name.to_owned() })
+            .await
+            .map(drop)
+    }
+
+    /// Lets one node join with this line, for at most an hour.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn invite(&self, line: &JoinLine, ttl: Duration) -> Result<(), Error> {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let secret_hash = line.secret.hash().to_vec();
+        self.client.administer(proto::InviteRequest { secret_hash, ttl_ms }).await.map(drop)
+    }
+
+    /// Revokes an invitation.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_INVITATION`.
+    pub async fn revoke(&self, id: u64) -> Result<(), Error> {
+        self.client.administer(proto::RevokeInvitationRequest { id }).await.map(drop)
+    }
+
+    /// Secures a cluster. The key of this CA travels in plain text, so call [`Trust::renew`] next.
+    ///
+    /// # Errors
+    /// As for any write. The nodes close this client's connections, possibly before they answer.
+    pub async fn secure(&self, authority: proto::Authority, admin: &Token) -> Result<(), Error> {
+        let (authority, token_hash) = (Some(authority), admin.hash().to_vec());
+        self.client.administer(proto::SecureRequest { authority, token_hash }).await.map(drop)
+    }
+
+    /// Replaces the CA, and the token of every credential with that of its new file.
+    ///
+    /// # Errors
+    /// As for any write. The nodes close this client's connections, possibly before they answer.
+    pub async fn renew(
+        &self,
+        authority: proto::Authority,
+        files: &[CredentialFile],
+    ) -> Result<(), Error> {
+        let hashes = files.iter().map(|file| (file.name.clone(), file.token.hash().to_vec()));
+        let (authority, token_hashes) = (Some(authority), hashes.collect());
+        self.client.administer(proto::RenewTrustRequest { authority, token_hashes }).await.map(drop)
+    }
+}

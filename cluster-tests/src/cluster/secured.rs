@@ -1,0 +1,82 @@
+//! What a secured cluster needs besides: a credential, and join lines.
+
+use std::path::Path;
+use std::sync::{MutexGuard, PoisonError};
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::{Client, ClientConfig, Credential};
+
+use super::{Cluster, SETTLE_MAX, STATUS_MAX};
+use crate::{Ended, serve_until_end};
+
+pub(super) fn access(credential: Option<Credential>) -> (Option<Credential>, Client) {
+    let config =
+        ClientConfig { endpoints: Vec::new(), call_timeout: STATUS_MAX, ..ClientConfig::default() };
+    (credential.clone(), Client::connect_with(config, credential))
+}
+
+impl Cluster {
+    /// The credential of its clients; `None` if it is not secured.
+    #[must_use]
+    pub fn credential(&self) -> Option<Credential> {
+        self.access().0.clone()
+    }
+
+    /// Gives new clients, and commands, this credential file.
+    pub fn use_credential(&self, path: &Path) -> anyhow::Result<()> {
+        *self.access() = access(Some(Credential::read(path)?));
+        Ok(())
+    }
+
+    /// Runs a command against this cluster, with its credential. Blocks.
+    pub fn command(&self, args: &[&str]) -> anyhow::Result<Ended> {
+        let credential =
+            self.credential().map(|it| it.path().display().to_string()).unwrap_or_default();
+        let endpoints = self.endpoints().join(",");
+        serve_until_end(
+            args,
+            &[("HOLDFAST_ENDPOINTS", &endpoints), ("HOLDFAST_CREDENTIAL", &credential)],
+            SETTLE_MAX,
+        )
+    }
+
+    /// As [`Cluster::command`], for one that must succeed.
+    pub fn succeed(&self, args: &[&str]) -> anyhow::Result<Ended> {
+        let ended = self.command(args)?;
+        ensure!(ended.code == Some(0), "{args:?}: {ended:?}");
+        Ok(ended)
+    }
+
+    /// A new join line. Blocks.
+    pub fn invite(&self, flags: &[&str]) -> anyhow::Result<String> {
+        let said = self.succeed(&[&["members", "invite"], flags].concat())?.stdout;
+        Ok(said.trim().strip_prefix("holdfast join ").context("a join line")?.to_owned())
+    }
+
+    /// As [`Cluster::join`], with this join line.
+    pub fn join_with(&self, line: &str) -> anyhow::Result<usize> {
+        let index = self.add(&[])?;
+        self.start_with_line(index, line)?;
+        Ok(index)
+    }
+
+    /// Starts node `index` with `holdfast join`; later starts use `holdfast serve`.
+    pub fn start_with_line(&self, index: usize, line: &str) -> anyhow::Result<()> {
+        let (node, serve) = (self.node(index), self.serve_args(index));
+        let mut process = node.lock();
+        process.set_args([&["join".to_owned(), line.to_owned()], &serve[1..]].concat());
+        process.start()?;
+        process.set_args(serve);
+        Ok(())
+    }
+
+    pub(super) async fn start_secured(&self) -> anyhow::Result<()> {
+        self.start_node_with(0, &["--secure".to_owned()])?;
+        let path = self.data_dir(0).join("admin.credential");
+        self.wait("there is an admin", async || self.use_credential(&path).ok()).await
+    }
+
+    pub(super) fn access(&self) -> MutexGuard<'_, (Option<Credential>, Client)> {
+        self.access.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,179 @@
+//! Trust through a cluster's life: securing it, renewal, restore, recovery and wrong clocks. // A1 N6
+
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::Client;
+use holdfast_cluster_tests::{Cluster, Options};
+
+use super::{add, client, is_private, new_node, refused, secured, text};
+
+async fn value(client: &Client) -> anyhow::Result<Vec<u8>> {
+    let object = client.state().get_object_id("a", "cli").await?;
+    Ok(client.state().get(object, "b").await?.context("it was set")?.bytes)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_cluster_is_secured_by_one_command() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    let (plain, file) = (cluster.client(), cluster.dir().join("admin.credential"));
+    cluster.succeed(&["state", "set", "a", "b", "7"])?;
+    value(&plain).await?;
+    let (secure, follower) =
+        (["trust", "secure", "--file", text(&file)], cluster.follower().await?);
+    cluster.kill(follower);
+    refused(&cluster.command(&secure)?, 5, "refused", "does not answer")?;
+    cluster.start_node(follower)?;
+    cluster.settled().await?;
+
+    cluster.succeed(&secure)?;
+    cluster.use_credential(&file)?;
+    let refusal = plain.state().list_objects().await.err().context("plain text is refused")?;
+    ensure!(refusal.reason() == Some("TLS_REQUIRED"), "{refusal}");
+    // The new node replays a log in which the first members have no keys.
+    cluster.join()?;
+    cluster.settled().await?;
+    cluster.kill_all();
+    (0..4).try_for_each(|index| cluster.start_node(index))?;
+    cluster.settled().await?;
+    ensure!(value(&cluster.client()).await? == b"7");
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_ends_old_files_and_lines_and_reaches_a_node_that_was_away() -> anyhow::Result<()>
+{
+    let cluster = secured(3).await?;
+    cluster.succeed(&["state", "set", "a", "b", "7"])?;
+    let (ci, line, dir) =
+        (add(&cluster, "ci", &[])?, cluster.invite(&[])?, cluster.dir().join("new"));
+    let (running, away) = (client(&ci), cluster.follower().await?);
+    value(&running).await?;
+    cluster.kill(away);
+    cluster.succeed(&["trust", "renew", text(&dir)])?;
+    cluster.use_credential(&dir.join("admin.credential"))?;
+    cluster.start_node(away)?;
+    cluster.settled().await?;
+    refused(
+        &cluster.command(&["status", "--credential", text(ci.path())])?,
+        5,
+        "unauthenticated",
+        "renewed",
+    )?;
+    refused(&new_node(&cluster, &["join", &line])?, 5, "not-invited", "another CA")?;
+    let (mut stolen, file) = (ci.file().clone(), cluster.dir().join("stolen"));
+    stolen.ca.clone_from(&cluster.credential().context("secured")?.file().ca);
+    stolen.write(&file)?;
+    refused(
+        &cluster.command(&["status", "--credential", text(&file)])?,
+        5,
+        "unauthenticated",
+        "token",
+    )?;
+
+    std::fs::rename(dir.join("ci.credential"), ci.path())?;
+    // Its session has ended with the old token.
+    cluster
+        .wait("a running client takes its new file", async || value(&running).await.ok())
+        .await?;
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
+    let cluster = secured(3).await?;
+    let (ci, backup) = (add(&cluster, "ci", &[])?, cluster.dir().join("a.backup"));
+    cluster.succeed(&["state", "set", "a", "b", "7"])?;
+    cluster.succeed(&["backup", text(&backup), "--verify"])?;
+    is_private(&backup)?;
+    cluster.written_everywhere().await?;
+    cluster.use_credential(ci.path())?;
+    let (dir, old) = (cluster.data_dir(0), cluster.dir().join("old"));
+    cluster.kill(0);
+    std::fs::rename(&dir, &old)?;
+    let recover = ["recover", text(&old), "--into", text(&dir)];
+    let blind = holdfast_cluster_tests::serve_until_end(&recover, &[], Duration::from_secs(30))?;
+    refused(&blind, 5, "unauthenticated", "may still work")?;
+    cluster.kill_all();
+
+    for (command, old_node) in
+        [(recover, Some(1)), (["restore", text(&backup), "--data-dir", text(&dir)], None)]
+    {
+        cluster.succeed(&command)?;
+        cluster.start_node(0)?;
+        ensure!(value(&client(&ci)).await? == b"7");
+        let admin = dir.join("admin.credential");
+        cluster.wait("there is a new admin", async || admin.exists().then_some(())).await?;
+        ensure!(
+            cluster.succeed(&["clients", "--credential", text(&admin)])?.stdout.contains("admin-2")
+        );
+        if let Some(index) = old_node {
+            cluster.start_node(index)?;
+            cluster.wait_end(index, Duration::from_secs(30)).await?;
+            ensure!(cluster.log(index)?.contains("error[replaced]"));
+        }
+        cluster.kill(0);
+        std::fs::remove_dir_all(&dir)?;
+    }
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_node_replaces_a_lost_admin_file() -> anyhow::Result<()> {
+    let cluster = secured(2).await?;
+    cluster.kill(1);
+    cluster.start_node_with(1, &["--new-admin".to_owned()])?;
+    let file = cluster.data_dir(1).join("admin.credential");
+    cluster.wait("there is a new admin", async || cluster.use_credential(&file).ok()).await?;
+    cluster.succeed(&["clients", "remove", "admin"])?;
+    cluster.finish().await
+}
+
+/// A library that moves the wall clock of a process by `OFFSET` seconds.
+const WRONG_CLOCK: &str = "#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME) time->tv_sec += OFFSET;
+    return result;
+}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
+    const YEAR_S: i64 = 366 * 86_400;
+    let dir = tempfile::tempdir()?;
+    let (source, library) = (dir.path().join("clock.c"), dir.path().join("clock.so"));
+    std::fs::write(&source, WRONG_CLOCK)?;
+    let set_for_new_processes = |offset: i64| {
+        let (next, define) = (library.with_extension("new"), format!("-DOFFSET={offset}"));
+        ensure!(
+            Command::new("cc")
+                .args(["-shared", "-fPIC", &define, "-o", text(&next), text(&source)])
+                .status()?
+                .success()
+        );
+        Ok(std::fs::rename(next, &library)?)
+    };
+    set_for_new_processes(0)?;
+    let env = vec![("LD_PRELOAD".to_owned(), text(&library).to_owned())];
+    let cluster = Cluster::start(3, Options { secured: true, env, ..Options::default() }).await?;
+    for offset in [YEAR_S, -YEAR_S] {
+        let line = cluster.invite(&[])?;
+        set_for_new_processes(offset)?;
+        // First one node is wrong, and in the end all are.
+        for index in cluster.running() {
+            cluster.kill(index);
+            cluster.start_node(index)?;
+            cluster.settled().await?;
+        }
+        let leader = cluster.status(cluster.leader().await?).await?;
+        let ahead = (leader.leader_since_unix_ms / 1000).cast_signed()
+            - UNIX_EPOCH.elapsed()?.as_secs().cast_signed();
+        ensure!((ahead - offset).abs() < 600, "the leader's clock is {ahead} s ahead");
+        cluster.join_with(&line)?;
+        cluster.settled().await?;
+    }
+    cluster.finish().await
+}

@@ -1,0 +1,420 @@
+//! Who may use a secured cluster: its CA, the credentials of clients, and the invitations of nodes.
+//!
+//! # Invariants
+//!
+//! - Tokens and the secrets of invitations are stored as hashes. The first 8 bytes of a hash are the row's id.
+//! - A state that has a CA always has one, and at least one admin.
+//! - An invitation admits one key. It expires by the cluster clock.
+//! - Repeating a command changes nothing, so none needs a session. None raises the revision.
+//!
+//! # What it leaves out
+//!
+//! Cryptography, and what each role may call: both are the node's.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ground::fault::{Fault, Stop};
+use crate::ground::level;
+use crate::ground::limits::{
+    AUTHORITY_BYTES_MAX, CREDENTIAL_NAME_BYTES_MAX, CREDENTIAL_NAMESPACE_BYTES_MAX,
+    CREDENTIAL_NAMESPACES_MAX, CREDENTIALS_MAX, INVITATION_TTL_MS_MAX,
+};
+use crate::ground::operation::{Context, Operation};
+use crate::ground::owners::{self, Owned};
+use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
+use crate::ground::rows::State;
+use crate::ground::table::{Described, Table, Txn, Value, View};
+
+/// One row, under the key 0.
+const AUTHORITY: Table<u8, Authority> = Table::new(0x80, "authority");
+const CREDENTIALS: Table<u64, Credential> = Table::new(0x81, "credential");
+const INVITATIONS: Table<u64, Invitation> = Table::new(0x82, "invitation");
+
+/// The name of the first credential.
+pub const FIRST_ADMIN: &str = "admin";
+
+/// The hash of a token or of an invitation's secret.
+pub type SecretHash = [u8; 32];
+
+/// The cluster's certificate authority.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Authority {
+    /// Its certificate, as PEM.
+    pub certificate: String,
+    /// Its private key.
+    pub key: Vec<u8>,
+}
+
+/// A client that may call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Credential {
+    /// Unique in the cluster.
+    pub name: String,
+    /// Of its token; a renewal changes it.
+    pub hash: SecretHash,
+    /// What it may do.
+    pub role: Role,
+    /// Where it may do that; empty for admins and monitors.
+    pub namespaces: Vec<String>,
+}
+
+/// What a credential may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// Everything.
+    Admin,
+    /// Read and write in its namespaces.
+    Client,
+    /// Read in its namespaces.
+    ReadOnly,
+    /// Read status and metrics.
+    Monitor,
+}
+
+/// The right of one node to join. The row outlives that right, so that a late node is told why it is refused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// Of its secret.
+    pub hash: SecretHash,
+    /// When it expires, by the cluster clock.
+    pub deadline_ms: u64,
+    /// The same by the wall clock, in milliseconds since 1970. For display only.
+    pub deadline_wall_ms: u64,
+    /// The fingerprint of the first key that used it.
+    pub used_by: Option<String>,
+    /// Set by an admin, a renewal, a restore, or the removal of the node that used it.
+    pub is_revoked: bool,
+}
+
+/// A write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields are those of the rows")]
+pub enum Command {
+    /// Stores the first CA, and the credential [`FIRST_ADMIN`].
+    Secure { authority: Authority, admin: SecretHash },
+    /// Replaces the CA and the hash of each credential, by name, and revokes all invitations.
+    Renew { authority: Authority, hashes: BTreeMap<String, SecretHash> },
+    /// Adds a credential.
+    Add(Credential),
+    /// Removes a credential, if it exists.
+    Remove { name: String },
+    /// Adds an invitation.
+    Invite { hash: SecretHash, ttl_ms: u64 },
+    /// Uses an invitation for the node with this key.
+    Redeem { hash: SecretHash, key: String },
+    /// Revokes an invitation.
+    Revoke { id: u64 },
+    /// Revokes the invitations that this key has used.
+    Dismiss { key: String },
+}
+
+/// What a write did. After an error nothing has changed.
+pub type Reply = Result<(), Denial>;
+
+/// Why a write changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe them")]
+pub enum Denial {
+    #[error(
+        "this cluster is not secured, so it has no credentials; run holdfast trust secure first"
+    )]
+    NotSecured,
+    #[error("this cluster is already secured")]
+    AlreadySecured,
+    #[error(
+        "the name of a credential has 1 to {CREDENTIAL_NAME_BYTES_MAX} letters, digits, dots, dashes and \
+         underscores, and begins with a letter or digit"
+    )]
+    BadName,
+    #[error(
+        "a client has 1 to {CREDENTIAL_NAMESPACES_MAX} namespaces of at most \
+         {CREDENTIAL_NAMESPACE_BYTES_MAX} bytes in all; admins and monitors have none"
+    )]
+    BadNamespaces,
+    #[error("credential {0} already exists; remove it first, or choose another name")]
+    Exists(String),
+    #[error(
+        "the cluster already has {CREDENTIALS_MAX} of these (the limit); remove or revoke some"
+    )]
+    TooMany,
+    #[error("{0} is the last admin; add another one first")]
+    LastAdmin(String),
+    #[error("credential {0} would get no token of its own; list the credentials and renew again")]
+    NotRenewed(String),
+    #[error("the cluster has no such invitation")]
+    UnknownInvitation,
+    #[error("the join line was already used by another node")]
+    Used,
+    #[error("the join line has expired")]
+    Expired,
+    #[error("the join line was revoked")]
+    Revoked,
+}
+
+impl std::fmt::Debug for Authority {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Authority").finish_non_exhaustive()
+    }
+}
+
+impl Value for Authority {
+    const VERSION: u8 = 1;
+    type At<'a> = Authority;
+}
+
+impl Value for Credential {
+    const VERSION: u8 = 1;
+    type At<'a> = Credential;
+}
+
+impl Value for Invitation {
+    const VERSION: u8 = 1;
+    type At<'a> = Invitation;
+}
+
+impl Invitation {
+    /// Whether the node with this key may use it at this time.
+    pub fn admits(&self, key: &str, clock_ms: u64) -> Reply {
+        match &self.used_by {
+            _ if self.is_revoked => Err(Denial::Revoked),
+            Some(first) if first != key => Err(Denial::Used),
+            _ if self.deadline_ms <= clock_ms => Err(Denial::Expired),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Operation for Command {
+    type Reply = Reply;
+
+    fn validate(&self) -> Result<(), Refusal> {
+        match self {
+            Command::Secure { authority, .. } | Command::Renew { authority, .. } => {
+                let bytes = authority.certificate.len() + authority.key.len();
+                check_bounds(Field::Bytes, bytes as u64, 1..=AUTHORITY_BYTES_MAX)
+            }
+            Command::Add(new) => {
+                new.namespaces.iter().try_for_each(|name| check_name(Field::Namespace, name))
+            }
+            Command::Invite { ttl_ms, .. } => {
+                check_bounds(Field::TtlMs, *ttl_ms, 1..=INVITATION_TTL_MS_MAX)
+            }
+            Command::Remove { name }
+            | Command::Redeem { key: name, .. }
+            | Command::Dismiss { key: name } => check_name(Field::Name, name),
+            Command::Revoke { .. } => Ok(()),
+        }
+    }
+
+    fn level(&self) -> u32 {
+        level::TRUST
+    }
+
+    fn needs_session(&self) -> bool {
+        false
+    }
+
+    fn text_bytes(&self) -> usize {
+        bincode::serde::encode_to_vec(self, bincode::config::standard())
+            .map_or(0, |bytes| bytes.len())
+    }
+
+    fn raises_revision(&self) -> bool {
+        false
+    }
+
+    // The rows are bounded, and an operator needs these commands most when the quota is full.
+    fn growth(&self, _: View<'_>) -> Result<u64, Fault> {
+        Ok(0)
+    }
+
+    fn apply(&self, txn: &mut Txn<'_>, _: Context) -> Result<Reply, Stop> {
+        Ok(match self {
+            Command::Secure { authority, admin } => secure(txn, authority, *admin)?,
+            _ if !AUTHORITY.contains(txn.view(), 0u8) => Err(Denial::NotSecured),
+            Command::Renew { authority, hashes } => renew(txn, authority, hashes)?,
+            Command::Add(credential) => add(txn, credential)?,
+            Command::Remove { name } => remove(txn, name)?,
+            Command::Invite { hash, ttl_ms } => invite(txn, *hash, *ttl_ms)?,
+            Command::Redeem { hash, key } => redeem(txn, hash, key)?,
+            Command::Revoke { id } if !INVITATIONS.contains(txn.view(), *id) => {
+                Err(Denial::UnknownInvitation)
+            }
+            Command::Revoke { id } => revoke(txn, |row| id_of(&row.hash) == *id).map(Ok)?,
+            Command::Dismiss { key } => {
+                revoke(txn, |row| row.used_by.as_ref() == Some(key)).map(Ok)?
+            }
+        })
+    }
+}
+
+/// The id of the credential or invitation with this hash.
+pub fn id_of(hash: &SecretHash) -> u64 {
+    u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// The CA; `None` if the cluster is not secured.
+pub fn authority(state: &State) -> Result<Option<Authority>, Fault> {
+    AUTHORITY.get(state.view(), 0u8)
+}
+
+/// The credential whose token has this hash.
+pub fn credential(state: &State, hash: &SecretHash) -> Result<Option<Credential>, Fault> {
+    Ok(CREDENTIALS.get(state.view(), id_of(hash))?.filter(|row| row.hash == *hash))
+}
+
+/// Whether the credential with this id still exists.
+pub fn has_credential(state: &State, id: u64) -> bool {
+    CREDENTIALS.contains(state.view(), id)
+}
+
+/// All credentials, in order of their ids.
+pub fn credentials(state: &State) -> Result<Vec<Credential>, Fault> {
+    all(&CREDENTIALS, state.view())
+}
+
+/// The invitation whose secret has this hash.
+pub fn invitation(state: &State, hash: &SecretHash) -> Result<Option<Invitation>, Fault> {
+    Ok(INVITATIONS.get(state.view(), id_of(hash))?.filter(|row| row.hash == *hash))
+}
+
+/// All invitations, in order of their ids.
+pub fn invitations(state: &State) -> Result<Vec<Invitation>, Fault> {
+    all(&INVITATIONS, state.view())
+}
+
+/// Whether a session belongs to a credential that no longer exists.
+pub(crate) fn is_orphan(view: View<'_>, session: u64) -> Result<bool, Fault> {
+    Ok(Owned::Session.get(view, session)?.is_some_and(|id| !CREDENTIALS.contains(view, id)))
+}
+
+fn all<'a, V: Value>(table: &Table<u64, V>, view: View<'a>) -> Result<Vec<V::At<'a>>, Fault> {
+    table.scan_all(view).map(|row| Ok(row?.1)).collect()
+}
+
+fn secure(txn: &mut Txn<'_>, authority: &Authority, hash: SecretHash) -> Result<Reply, Fault> {
+    if let Some(present) = AUTHORITY.get(txn.view(), 0u8)? {
+        return Ok(if present == *authority { Ok(()) } else { Err(Denial::AlreadySecured) });
+    }
+    AUTHORITY.put(txn, 0u8, authority)?;
+    add(
+        txn,
+        &Credential {
+            name: FIRST_ADMIN.to_owned(),
+            hash,
+            role: Role::Admin,
+            namespaces: Vec::new(),
+        },
+    )
+}
+
+fn renew(
+    txn: &mut Txn<'_>,
+    authority: &Authority,
+    hashes: &BTreeMap<String, SecretHash>,
+) -> Result<Reply, Fault> {
+    let (old, mut new) = (all(&CREDENTIALS, txn.view())?, BTreeMap::new());
+    for row in &old {
+        let Some(&hash) = hashes.get(&row.name).filter(|hash| !new.contains_key(&id_of(hash)))
+        else {
+            return Ok(Err(Denial::NotRenewed(row.name.clone())));
+        };
+        new.insert(id_of(&hash), Credential { hash, ..row.clone() });
+    }
+    for row in old {
+        CREDENTIALS.delete(txn, id_of(&row.hash));
+    }
+    new.iter().try_for_each(|(id, row)| CREDENTIALS.put(txn, *id, row))?;
+    AUTHORITY.put(txn, 0u8, authority)?;
+    revoke(txn, |_| true).map(Ok)
+}
+
+fn add(txn: &mut Txn<'_>, new: &Credential) -> Result<Reply, Fault> {
+    let Credential { name, namespaces, .. } = new;
+    let is_name = name.len() <= CREDENTIAL_NAME_BYTES_MAX
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    let are_namespaces = matches!(new.role, Role::Admin | Role::Monitor) == namespaces.is_empty()
+        && namespaces.len() <= CREDENTIAL_NAMESPACES_MAX
+        && namespaces.iter().map(String::len).sum::<usize>() <= CREDENTIAL_NAMESPACE_BYTES_MAX;
+    let (present, id) = (all(&CREDENTIALS, txn.view())?, id_of(&new.hash));
+    Ok(match present.iter().find(|row| row.name == *name || id_of(&row.hash) == id) {
+        Some(same) if same == new => Ok(()),
+        Some(other) => Err(Denial::Exists(other.name.clone())),
+        None if !is_name => Err(Denial::BadName),
+        None if !are_namespaces => Err(Denial::BadNamespaces),
+        None if present.len() as u64 >= CREDENTIALS_MAX => Err(Denial::TooMany),
+        None => CREDENTIALS.put(txn, id, new).map(Ok)?,
+    })
+}
+
+fn remove(txn: &mut Txn<'_>, name: &str) -> Result<Reply, Fault> {
+    let present = all(&CREDENTIALS, txn.view())?;
+    if !present.iter().any(|row| row.role == Role::Admin && row.name != name) {
+        return Ok(Err(Denial::LastAdmin(name.to_owned())));
+    }
+    if let Some(row) = present.iter().find(|row| row.name == name) {
+        CREDENTIALS.delete(txn, id_of(&row.hash));
+    }
+    Ok(Ok(()))
+}
+
+fn invite(txn: &mut Txn<'_>, hash: SecretHash, ttl_ms: u64) -> Result<Reply, Fault> {
+    if INVITATIONS.contains(txn.view(), id_of(&hash)) {
+        return Ok(Ok(()));
+    }
+    let present = all(&INVITATIONS, txn.view())?;
+    if present.len() as u64 >= CREDENTIALS_MAX {
+        let ended = present.iter().filter(|row| row.is_revoked || row.deadline_ms <= txn.clock_ms);
+        let Some(oldest) = ended.min_by_key(|row| row.deadline_ms) else {
+            return Ok(Err(Denial::TooMany));
+        };
+        INVITATIONS.delete(txn, id_of(&oldest.hash));
+    }
+    let [deadline_ms, deadline_wall_ms] =
+        [txn.clock_ms, txn.wall_ms].map(|now| now.saturating_add(ttl_ms));
+    let row = Invitation { hash, deadline_ms, deadline_wall_ms, used_by: None, is_revoked: false };
+    INVITATIONS.put(txn, id_of(&hash), &row).map(Ok)
+}
+
+fn redeem(txn: &mut Txn<'_>, hash: &SecretHash, key: &str) -> Result<Reply, Fault> {
+    let Some(row) = INVITATIONS.get(txn.view(), id_of(hash))?.filter(|row| row.hash == *hash)
+    else {
+        return Ok(Err(Denial::UnknownInvitation));
+    };
+    let reply = row.admits(key, txn.clock_ms);
+    if reply.is_ok() {
+        INVITATIONS.put(txn, id_of(hash), &Invitation { used_by: Some(key.to_owned()), ..row })?;
+    }
+    Ok(reply)
+}
+
+pub(crate) fn revoke(
+    txn: &mut Txn<'_>,
+    is_meant: impl Fn(&Invitation) -> bool,
+) -> Result<(), Fault> {
+    for row in all(&INVITATIONS, txn.view())?.into_iter().filter(is_meant) {
+        INVITATIONS.put(txn, id_of(&row.hash), &Invitation { is_revoked: true, ..row })?;
+    }
+    Ok(())
+}
+
+/// Spells a row of this file's tables, or an owner.
+pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
+    AUTHORITY
+        .describe(key, value)
+        .or_else(|| CREDENTIALS.describe(key, value))
+        .or_else(|| INVITATIONS.describe(key, value))
+        .or_else(|| owners::describe(key, value))
+}
+
+/// Appends what does not hold of this file's invariants.
+pub(crate) fn audit(view: View<'_>, _: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
+    let has_admin = all(&CREDENTIALS, view)?.iter().any(|row| row.role == Role::Admin);
+    if has_admin != AUTHORITY.contains(view, 0u8) {
+        broken.push("there is a CA without an admin, or an admin without a CA".to_owned());
+    }
+    Ok(())
+}

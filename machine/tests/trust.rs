@@ -1,0 +1,122 @@
+//! Credentials and invitations at their limits, and owners that go with what they own. // A2 A5 G9
+
+mod support;
+
+use holdfast_machine::limits::CREDENTIALS_MAX;
+use holdfast_machine::owners::Owned;
+use holdfast_machine::trust::{self, Authority, Command as Trust, Credential, Denial, Role};
+use holdfast_machine::{Admission, Command, Origin, Reply, Request, Succession, objects, sessions};
+use support::{Cluster, NAMESPACE};
+
+fn hash(number: u64) -> trust::SecretHash {
+    blake3::hash(&number.to_be_bytes()).into()
+}
+
+fn authority(bytes: usize) -> Authority {
+    Authority { certificate: String::new(), key: vec![0; bytes] }
+}
+
+fn secured() -> Cluster {
+    let mut cluster = Cluster::new();
+    assert_eq!(run(&mut cluster, Trust::Revoke { id: 1 }), Err(Denial::NotSecured));
+    let secure = |bytes| Trust::Secure { authority: authority(bytes), admin: hash(0) };
+    assert!(cluster.run(Command::Trust(secure(8193))).is_err());
+    assert_eq!(run(&mut cluster, secure(8192)), Ok(()));
+    assert_eq!(run(&mut cluster, secure(1)), Err(Denial::AlreadySecured));
+    cluster
+}
+
+/// Runs a command twice, because each must be safe to repeat.
+fn run(cluster: &mut Cluster, command: Trust) -> trust::Reply {
+    let first = cluster.run(Command::Trust(command.clone()));
+    assert_eq!(cluster.run(Command::Trust(command)), first);
+    let Ok(Reply::Trust(reply)) = first else { panic!("{first:?}") };
+    reply
+}
+
+fn client(name: &str, number: u64, namespaces: Vec<String>) -> Trust {
+    Trust::Add(Credential {
+        name: name.to_owned(),
+        hash: hash(number),
+        role: Role::Client,
+        namespaces,
+    })
+}
+
+#[test]
+fn credentials_have_limits() {
+    let cluster = &mut secured();
+    let spaces = |count, bytes| vec!["n".repeat(bytes); count];
+    for name in ["", ".a", "-a", "a/b", "a\n", "ä", &"a".repeat(65)] {
+        assert_eq!(run(cluster, client(name, 1, spaces(1, 1))), Err(Denial::BadName), "{name}");
+    }
+    for namespaces in [spaces(0, 1), spaces(65, 1), spaces(3, 683)] {
+        assert_eq!(run(cluster, client("a", 1, namespaces)), Err(Denial::BadNamespaces));
+    }
+    assert_eq!(run(cluster, client(&"a".repeat(64), 1, spaces(64, 32))), Ok(()));
+    for (name, number) in [("admin", 2), ("other", 0)] {
+        assert_eq!(
+            run(cluster, client(name, number, spaces(1, 1))),
+            Err(Denial::Exists("admin".to_owned()))
+        );
+    }
+    for number in 2..=CREDENTIALS_MAX {
+        let expected = if number < CREDENTIALS_MAX { Ok(()) } else { Err(Denial::TooMany) };
+        assert_eq!(run(cluster, client(&number.to_string(), number, spaces(1, 1))), expected);
+    }
+    let partial =
+        Trust::Renew { authority: authority(1), hashes: [("admin".to_owned(), [1; 32])].into() };
+    assert!(matches!(run(cluster, partial), Err(Denial::NotRenewed(_))));
+    assert_eq!(trust::authority(&cluster.state), Ok(Some(authority(8192))));
+}
+
+#[test]
+fn an_invitation_admits_one_key_until_its_deadline() {
+    let cluster = &mut secured();
+    let invite = |number| Trust::Invite { hash: hash(number), ttl_ms: 3_600_000 };
+    let redeem = |key: &str| Trust::Redeem { hash: hash(0), key: key.to_owned() };
+    (0..CREDENTIALS_MAX).for_each(|number| assert_eq!(run(cluster, invite(number)), Ok(())));
+    assert_eq!(run(cluster, invite(CREDENTIALS_MAX)), Err(Denial::TooMany));
+    assert_eq!(run(cluster, redeem("a")), Ok(()));
+    assert_eq!(run(cluster, invite(0)), Ok(()));
+    assert_eq!(run(cluster, redeem("b")), Err(Denial::Used));
+    let row = trust::invitation(&cluster.state, &hash(0)).unwrap().unwrap();
+    assert_eq!(
+        [3_599_999, 3_600_000].map(|now| row.admits("a", now)),
+        [Ok(()), Err(Denial::Expired)]
+    );
+    assert_eq!(run(cluster, Trust::Dismiss { key: "a".to_owned() }), Ok(()));
+    assert_eq!(run(cluster, redeem("a")), Err(Denial::Revoked));
+    assert_eq!(run(cluster, invite(CREDENTIALS_MAX)), Ok(()));
+    assert_eq!(run(cluster, redeem("a")), Err(Denial::UnknownInvitation));
+}
+
+#[test]
+fn owners_are_inherited_and_end_with_what_they_own() {
+    let (mut cluster, owner) = (secured(), trust::id_of(&hash(1)));
+    assert_eq!(run(&mut cluster, client("ci", 1, vec![NAMESPACE.to_owned()])), Ok(()));
+    let open = Command::Session(sessions::Command::OpenFor { idle_ms: 60_000, owner });
+    let mut upload = Request {
+        origin: Some(Origin { session: 2, seq: 1, first_incomplete: 1, resent: false }),
+        command: Command::Objects(objects::Command::OpenUpload {
+            namespace: NAMESPACE.to_owned(),
+            idle_ms: 60_000,
+        }),
+    };
+    cluster.apply(vec![Request { origin: None, command: open }, upload.clone()]);
+    assert_eq!(Owned::Upload.owner(&cluster.state, 3), Ok(Some(owner)));
+
+    assert!(matches!(cluster.state.admit(&mut upload), Admission::AnswerNow(_)));
+    assert_eq!(run(&mut cluster, Trust::Remove { name: "ci".to_owned() }), Ok(()));
+    assert!(matches!(cluster.state.admit(&mut upload), Admission::Refuse(_)));
+
+    let later = cluster
+        .state
+        .into_successor(Succession { floor: 100, random: 0, wall_ms: 0, members: b"" })
+        .unwrap();
+    assert_eq!(
+        [Owned::Session.owner(&later, 2), Owned::Upload.owner(&later, 3)],
+        [Ok(None), Ok(None)]
+    );
+    assert_eq!(later.audit(), Ok(Vec::new()));
+}

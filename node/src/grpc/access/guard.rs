@@ -1,0 +1,233 @@
+//! Checks each call against its rule, at the node that receives it, before its service sees it.
+
+use std::sync::Arc;
+
+use futures::future::{BoxFuture, FutureExt as _};
+use holdfast_machine::owners::Owned;
+use holdfast_machine::trust::{self, Role};
+use holdfast_machine::{Refusal, State, locks};
+use holdfast_proto::v1;
+use tonic::{Code, Request, Response, Status};
+
+use super::caller::{self, Caller};
+use super::rules::{Needs, Rule, Ruled, quoted};
+use crate::audit;
+use crate::grpc::{Calls, header};
+use crate::runtime::Instant;
+
+/// A service whose calls are checked first.
+pub(crate) struct Guarded<S>(pub(crate) S);
+
+type Answer<'a, A> = BoxFuture<'a, Result<Response<A>, Status>>;
+
+// The signatures are those that `async_trait` makes, so that a node that is not secured boxes no future twice.
+macro_rules! guard {
+    ($module:ident::$service:ident
+        $($name:literal $method:ident($request:ty) -> $response:ty $(, $stream:ident)?;)*) => {
+        impl<S: v1::$module::$service + AsRef<Calls>> v1::$module::$service for Guarded<S> {$(
+            $(type $stream = S::$stream;)?
+
+            fn $method<'a: 'b, 'b>(&'a self, request: Request<$request>) -> Answer<'b, $response>
+            where
+                Self: 'b,
+            {
+                let calls = self.0.as_ref();
+                let deadline = || header::deadline(request.metadata());
+                let check = calls.demand($name, Caller::of(&request), request.get_ref(), deadline);
+                // It does nothing until it is polled.
+                let answer = self.0.$method(request);
+                match check {
+                    Some(check) => check.before(answer),
+                    None => answer,
+                }
+            }
+        )*}
+    };
+}
+
+holdfast_proto::for_each_service!(guard);
+
+/// The check of one call, or of one message of a stream.
+pub(crate) struct Check {
+    calls: Calls,
+    name: &'static str,
+    caller: Option<Arc<Caller>>,
+    rule: Rule,
+    deadline: Instant,
+}
+
+impl Calls {
+    /// The check that a message has to pass; `None` if this node is not secured.
+    pub(crate) fn demand(
+        &self,
+        name: &'static str,
+        caller: Option<Arc<Caller>>,
+        message: &impl Ruled,
+        deadline: impl FnOnce() -> Instant,
+    ) -> Option<Check> {
+        let check = || Check {
+            calls: self.clone(),
+            name,
+            caller,
+            rule: message.rule(),
+            deadline: deadline(),
+        };
+        self.0.peers.security().is_secured().then(check)
+    }
+}
+
+impl Check {
+    fn before<'a, A: 'a>(self, answer: Answer<'a, A>) -> Answer<'a, A> {
+        async move {
+            self.run().await?;
+            self.audit();
+            let answer = answer.await;
+            if self.rule.needs == Needs::Reader {
+                // The read may have waited for this node to catch up with the removal of its caller.
+                self.check_present(&self.calls.0.applied.state())?;
+            }
+            answer
+        }
+        .boxed()
+    }
+
+    pub(crate) async fn run(&self) -> Result<(), Status> {
+        let caller = self.caller.as_ref().ok_or_else(caller::tls_required)?;
+        self.decide(caller).await.inspect_err(|status| {
+            if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) {
+                audit::refused(caller, status.message());
+            }
+        })
+    }
+
+    /// Written before the call runs, so that a caller cannot avoid the line by hanging up.
+    fn audit(&self) {
+        if let (Some(caller), Some(about)) = (&self.caller, &self.rule.audit) {
+            let place = self.rule.namespace.as_ref().map(|name| format!(" in {}", quoted(name)));
+            audit::act(format_args!(
+                "{caller} calls {}{about}{}",
+                self.name,
+                place.unwrap_or_default()
+            ));
+        }
+    }
+
+    async fn decide(&self, caller: &Caller) -> Result<(), Status> {
+        let (rule, node) = (&self.rule, &self.calls.0);
+        self.check_role(caller)?;
+        let Some(credential) = caller.credential() else { return Ok(()) };
+        let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
+        if rule.needs == Needs::Admin && !rule.is_local {
+            // These calls have no session that the leader could check, and this node may be behind.
+            state = self.newest().await?;
+        }
+        self.check_present(&state)?;
+        // An admin moves claims between the leases of others, but has sessions of its own.
+        let is_bound = credential.role != Role::Admin;
+        if let Some(namespace) = &rule.namespace
+            && is_bound
+            && !credential.namespaces.contains(namespace)
+        {
+            let why = format!(
+                "credential {} has no access to namespace {}",
+                credential.name,
+                quoted(namespace)
+            );
+            return Err(self.forbidden(&why));
+        }
+        let session = (rule.session != 0).then_some((Owned::Session, rule.session));
+        let mut owned = rule.owned.filter(|_| is_bound);
+        if let (Some((name, token)), Some(namespace), true) =
+            (&rule.grant, &rule.namespace, is_bound)
+        {
+            state = self.newest().await?;
+            let holders =
+                self.calls.checked(locks::get(&state, namespace, name))?.map(|lock| lock.holders);
+            let holder = holders.into_iter().flatten().find(|holder| holder.token == *token);
+            owned = holder.map(|holder| (Owned::Lease, holder.lease));
+            self.check_issued(&state, *token)?;
+        }
+        for (kind, number) in session.into_iter().chain(owned) {
+            if kind.owner(&state, number) != Ok(Some(id)) {
+                // It may have been opened at another node a moment ago.
+                self.check_owner(&self.newest().await?, kind, number, id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the credential still exists. A stream of calls was authenticated when it was opened.
+    fn check_present(&self, state: &State) -> Result<(), Status> {
+        let credential = self.caller.as_deref().and_then(Caller::credential);
+        let is_present =
+            credential.is_some_and(|it| trust::has_credential(state, trust::id_of(&it.hash)));
+        is_present.then_some(()).ok_or_else(caller::unknown_token)
+    }
+
+    fn check_role(&self, caller: &Caller) -> Result<(), Status> {
+        let role = caller.credential().map(|credential| credential.role);
+        let (is_allowed, needs) = match self.rule.needs {
+            Needs::AnyCredential => (role.is_some(), "a credential"),
+            Needs::Reader => (
+                matches!(role, Some(Role::Admin | Role::Client | Role::ReadOnly)),
+                "a client's credential",
+            ),
+            Needs::Writer => {
+                (matches!(role, Some(Role::Admin | Role::Client)), "a credential that may write")
+            }
+            Needs::Admin => (role == Some(Role::Admin), "an admin's credential"),
+            Needs::Node => (role.is_none(), "a join line"),
+        };
+        is_allowed.then_some(()).ok_or_else(|| self.forbidden(&format!("it needs {needs}")))
+    }
+
+    fn check_owner(
+        &self,
+        state: &State,
+        kind: Owned,
+        number: u64,
+        caller: u64,
+    ) -> Result<(), Status> {
+        let node = &self.calls.0;
+        let foreign = || format!("{kind:?} {number} belongs to another credential").to_lowercase();
+        match (self.calls.checked(kind.owner(state, number))?, kind == Owned::Session) {
+            (Some(owner), _) if owner == caller => Ok(()),
+            (Some(_), true) => Err(node.foreign_session(foreign())),
+            // Nobody can renew it. After `trust renew`, this tells its holder to open a new one.
+            (Some(owner), _) if kind == Owned::Lease && !trust::has_credential(state, owner) => {
+                Err(node.refused(&Refusal::LeaseLost { lease: number }, state.header().revision))
+            }
+            (Some(_), false) => Err(self.forbidden(&foreign())),
+            (None, true) => {
+                Err(node
+                    .refused(&Refusal::SessionExpired { session: number }, state.header().revision))
+            }
+            // If it has ended, the state machine says so.
+            (None, false) => self.check_issued(state, number),
+        }
+    }
+
+    /// Refuses a guess at a number that another caller could get before this call is applied.
+    fn check_issued(&self, state: &State, number: u64) -> Result<(), Status> {
+        let is_issued = number <= state.header().revision;
+        is_issued
+            .then_some(())
+            .ok_or_else(|| self.forbidden(&format!("the cluster has not issued {number}")))
+    }
+
+    // Boxed because it is rare, and would make the future of every call larger.
+    fn newest(&self) -> BoxFuture<'_, Result<State, Status>> {
+        let node = &self.calls.0;
+        node.read(false, self.deadline)
+            .map(|read| read.map_err(|failed| node.read_failed(failed)))
+            .boxed()
+    }
+
+    fn forbidden(&self, why: &str) -> Status {
+        self.calls.0.rejected(
+            Code::PermissionDenied,
+            "FORBIDDEN",
+            format!("{} is forbidden: {why}", self.name),
+        )
+    }
+}

@@ -1,0 +1,167 @@
+//! The table of calls: the role that each needs, and the namespace and numbers that must be the caller's.
+//!
+//! `guard` requires a rule for the request of every call in the definitions.
+
+use holdfast_machine::owners::Owned::{self, Creation, Lease, Upload};
+use holdfast_proto::v1::*;
+use tonic::Streaming;
+
+/// What a caller must be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    AnyCredential,
+    /// A client, even a read-only one, or an admin.
+    Reader,
+    /// A client that may write, or an admin.
+    Writer,
+    Admin,
+    /// A member or an invited node.
+    Node,
+}
+use Needs::{Admin, AnyCredential, Node, Reader, Writer};
+
+/// What one request demands of its caller.
+pub(crate) struct Rule {
+    pub(super) needs: Needs,
+    /// Whether an admin's call has to work without a quorum.
+    pub(super) is_local: bool,
+    pub(super) namespace: Option<String>,
+    /// 0 if it names none.
+    pub(super) session: u64,
+    pub(super) owned: Option<(Owned, u64)>,
+    /// The name and token of a lock that must be held by a lease of the caller.
+    pub(super) grant: Option<(String, u64)>,
+    /// What the audit line says after the name of the call; `None` if there is no such line.
+    pub(super) audit: Option<String>,
+}
+
+/// A request that has a rule.
+pub(crate) trait Ruled {
+    fn rule(&self) -> Rule;
+}
+
+macro_rules! rules {
+    ($request:ident: $($($name:ty),+ => $rule:expr;)*) => {$($(
+        impl Ruled for $name {
+            fn rule(&self) -> Rule {
+                let $request = self;
+                let _ = $request;
+                $rule
+            }
+        }
+    )+)*};
+}
+
+rules! { r:
+    GetStateRequest, GetStateManyRequest, ListObjectsRequest, ListStateRequest, ExportRequest,
+    GetMasterRequest, ListMastersRequest, GetChangeSourceRequest, ListChangeSourcesRequest,
+    GetLockRequest, ListLocksRequest, GetVariablesRequest, ListVariablesRequest,
+    LoadObjectsRequest, ListStoredObjectsRequest, WatchRequest
+        => only(Reader).within(&r.namespace);
+
+    SetStateRequest, DeleteStateRequest, EditStateRequest, AskToCreateRequest,
+    FindMasterIdRequest, OpenLeaseRequest, OpenLockLeaseRequest, FindChangeSourceIdRequest,
+    SetGroupRequest, LeaseIdsRequest, SaveObjectsRequest, OpenUploadRequest, RemoveObjectsRequest
+        => write(&r.namespace, r.context);
+    GetObjectIdRequest => write(&r.namespace, r.context).reads_if(r.only_existing);
+    CommitRequest => write(&r.namespace, r.context).reads_if(r.writes.is_empty());
+
+    CreateStateRequest => write(&r.namespace, r.context).own(Creation, r.token());
+    KeepCreatingRequest, AbandonCreatingRequest
+        => write(&r.namespace, r.context).own(Creation, r.token);
+    KeepAliveRequest, CloseLeaseRequest, StopAwaitingRequest, StopWaitingRequest
+        => write(&r.namespace, r.context).own(Lease, r.lease_id);
+    CommitUploadRequest, AbandonUploadRequest
+        => write(&r.namespace, r.context).own(Upload, r.upload_id);
+
+    ClaimRequest, AwaitClaimRequest => write(&r.namespace, r.context)
+        .own(Lease, r.lease_id)
+        .audit(format!(" for change source {}", r.changesource_id));
+    // Buildbot's contract lets any master free a change source, or make another master inactive.
+    SetChangeSourceMasterRequest, ReleaseRequest => write(&r.namespace, r.context)
+        .audit(format!(" for change source {}", r.changesource_id));
+    SetMasterStateRequest => Rule {
+        audit: (!r.active).then(|| format!(" to make master {} inactive", r.master_id)),
+        ..write(&r.namespace, r.context)
+    };
+    AcquireRequest => write(&r.namespace, r.context).own(Lease, r.lease_id).audit(about(&r.name));
+    ReleaseLockRequest => Rule {
+        grant: Some((r.name.clone(), r.token)),
+        ..write(&r.namespace, r.context).audit(about(&r.name))
+    };
+
+    // The messages of these streams have rules of their own.
+    Streaming<ExchangeRequest> => only(AnyCredential);
+    Streaming<AttachLeaseRequest>, Streaming<UploadRequest> => only(Writer);
+    AttachLeaseRequest => write(&r.namespace, None).own(Lease, r.lease_id);
+    UploadRequest => write(&r.namespace, None).own(Upload, r.upload_id);
+
+    OpenSessionRequest => only(Reader);
+    KeepSessionRequest => only(Reader).in_session(r.context);
+    CloseSessionRequest => Rule { session: r.session_id, ..only(Reader) };
+
+    StatusRequest, ListMembersRequest, GetLastBackupRequest, GetSecurityRequest
+        => only(AnyCredential);
+    JoinRequest => only(Node);
+
+    // An import moves the id counters, which all namespaces share.
+    ImportRequest => only(Admin).within(&r.namespace).in_session(r.context).audit(String::new());
+    ListTrustRequest, NoteBackupRequest => only(Admin);
+    TakeBackupRequest => Rule {
+        is_local: r.read.is_some_and(|read| read.local),
+        ..only(Admin).audit(String::new())
+    };
+    InviteRequest, SecureRequest, RenewTrustRequest => only(Admin).audit(String::new());
+    RemoveMemberRequest, MoveLeadRequest => only(Admin).audit(format!(" for n{}", r.node_id));
+    AddCredentialRequest
+        => only(Admin).audit(about(r.credential.as_ref().map_or("", |new| &new.name)));
+    RemoveCredentialRequest => only(Admin).audit(about(&r.name));
+    RevokeInvitationRequest => only(Admin).audit(format!(" for {:016x}", r.id));
+}
+
+fn only(needs: Needs) -> Rule {
+    Rule {
+        needs,
+        is_local: false,
+        namespace: None,
+        session: 0,
+        owned: None,
+        grant: None,
+        audit: None,
+    }
+}
+
+fn write(namespace: &str, context: Option<WriteContext>) -> Rule {
+    only(Writer).within(namespace).in_session(context)
+}
+
+fn about(name: &str) -> String {
+    format!(" for {}", quoted(name))
+}
+
+/// A caller's text for a log line: short, and on one line.
+pub(super) fn quoted(text: &str) -> String {
+    format!("{:?}", holdfast_proto::secrets::redacted(&format!("{text:.100}")))
+}
+
+impl Rule {
+    fn within(self, namespace: &str) -> Rule {
+        Rule { namespace: Some(crate::grpc::namespace(namespace.to_owned())), ..self }
+    }
+
+    fn in_session(self, context: Option<WriteContext>) -> Rule {
+        Rule { session: context.map_or(0, |context| context.session_id), ..self }
+    }
+
+    fn own(self, kind: Owned, number: u64) -> Rule {
+        Rule { owned: (number != 0).then_some((kind, number)), ..self }
+    }
+
+    fn reads_if(self, changes_nothing: bool) -> Rule {
+        if changes_nothing { Rule { needs: Reader, ..self } } else { self }
+    }
+
+    fn audit(self, text: String) -> Rule {
+        Rule { audit: Some(text), ..self }
+    }
+}

@@ -1,0 +1,144 @@
+//! The one place where a node opens a connection, to either port of another node.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::tls::{self, Transport};
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tonic::transport::{Channel, Endpoint};
+
+use crate::raft::roster::Roster;
+use crate::runtime;
+use crate::security::{Security, certificates};
+
+/// How long a connection may take; a node on the same network answers within milliseconds.
+const CONNECT_MAX: Duration = Duration::from_millis(500);
+/// Pings on every connection, also idle ones: a peer that is gone without a word is noticed after
+/// the sum of the two.
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
+const KEEPALIVE_MAX: Duration = Duration::from_secs(2);
+/// HTTP/2 flow control: one whole message may be on its way.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+/// Opens connections as this node.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    pub(crate) security: Arc<Security>,
+    /// Where connections to peer ports come from, if it was said.
+    pub(crate) source: Option<IpAddr>,
+}
+
+/// Whom a secured node accepts at a client port.
+#[derive(Clone, Copy)]
+pub(crate) enum Expected<'a> {
+    /// A member, by its key.
+    Member(&'a Roster),
+    /// A node with a certificate of the CA that has this hash; `None` only if this node is not secured.
+    Certified(Option<[u8; 32]>),
+}
+
+impl Dialer {
+    /// A connection to a peer port, and with TLS the key that the other end has proved. The caller checks it.
+    pub(super) async fn peer(&self, endpoint: &str) -> io::Result<(Channel, Option<String>)> {
+        let (stream, key) = self.secure(reach(endpoint, self.source).await?, None).await?;
+        let settings = settings()
+            .http2_keep_alive_interval(KEEPALIVE_EVERY)
+            .keep_alive_timeout(KEEPALIVE_MAX)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
+        Ok((channel(stream, settings).await?, key))
+    }
+
+    /// A connection to a client port.
+    pub(crate) async fn client(
+        &self,
+        endpoint: &str,
+        expected: Expected<'_>,
+    ) -> io::Result<Channel> {
+        let (roster, ca_hash) = match expected {
+            Expected::Member(roster) => (Some(roster), None),
+            Expected::Certified(ca_hash) => (None, ca_hash),
+        };
+        let (stream, key) = self.secure(reach(endpoint, None).await?, ca_hash).await?;
+        let is_stranger = |key: String| roster.and_then(|roster| roster.holder(&key)).is_none();
+        if ca_hash.is_none() && key.is_some_and(is_stranger) {
+            return Err(io::Error::other("the node there does not have the key of a member"));
+        }
+        channel(stream, settings()).await
+    }
+
+    async fn secure(
+        &self,
+        stream: TcpStream,
+        ca_hash: Option<[u8; 32]>,
+    ) -> io::Result<(Box<dyn Transport>, Option<String>)> {
+        if !self.security.is_secured() {
+            return Ok((Box::new(stream), None));
+        }
+        let stream = in_time(tls::connect(stream, self.security.client(ca_hash))).await??;
+        let key = stream.get_ref().1.peer_certificates().and_then(certificates::fingerprint);
+        let key = key.ok_or_else(|| io::Error::other("the node there has no certificate"))?;
+        Ok((Box::new(stream), Some(key)))
+    }
+}
+
+fn settings() -> Endpoint {
+    // Where it leads is decided; the name only goes into the requests.
+    Endpoint::from_static("http://holdfast")
+}
+
+/// HTTP/2 on this connection and never another: the channel ends for good when the connection breaks.
+async fn channel(stream: Box<dyn Transport>, settings: Endpoint) -> io::Result<Channel> {
+    let mut once = Some(TokioIo::new(stream));
+    let connector = tower::service_fn(move |_| {
+        std::future::ready(once.take().ok_or_else(|| io::Error::other("the connection broke")))
+    });
+    let channel = in_time(settings.connect_with_connector(connector)).await?;
+    channel.map_err(|error| io::Error::other(deepest_cause(&error)))
+}
+
+async fn in_time<T>(step: impl Future<Output = T>) -> io::Result<T> {
+    runtime::until(runtime::now() + CONNECT_MAX, step)
+        .await
+        .ok_or_else(|| io::Error::other("no answer"))
+}
+
+/// Looks the endpoint up and tries each address that it has.
+async fn reach(endpoint: &str, source: Option<IpAddr>) -> io::Result<TcpStream> {
+    if endpoint.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
+        return Err(io::Error::other("it is not of the form HOST:PORT"));
+    }
+    let looked_up = runtime::until(runtime::now() + CONNECT_MAX, lookup_host(endpoint)).await;
+    let addresses =
+        looked_up.unwrap_or_else(|| Err(io::Error::other("cannot look up its name: no answer")))?;
+    let mut failed = io::Error::other("its name has no address");
+    for address in addresses {
+        let connecting = runtime::until(runtime::now() + CONNECT_MAX, open(address, source)).await;
+        match connecting.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failed = error,
+        }
+    }
+    Err(failed)
+}
+
+async fn open(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_nodelay(true)?;
+    if let Some(source) = source {
+        socket.bind(SocketAddr::new(source, 0))?;
+    }
+    socket.connect(address).await
+}
+
+/// The outer errors only name the layers of the transport.
+fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), deepest_cause)
+}

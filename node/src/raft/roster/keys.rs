@@ -1,0 +1,58 @@
+//! Which key belongs to which member of a secured cluster.
+//!
+//! The membership records the keys. A node that is new, or was away, does not have all of it, so it also believes
+//! what a member tells it. Node ids are never reused, so such knowledge only grows.
+//!
+//! Invariant: a node that is known to be removed has no key, whoever vouches for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::MutexGuard;
+
+use holdfast_proto::peer;
+
+use super::Roster;
+
+#[derive(Default)]
+pub(super) struct Vouched {
+    keys: BTreeMap<u64, String>,
+    removed: BTreeSet<u64>,
+}
+
+impl Roster {
+    /// The member that has this key.
+    pub(crate) fn holder(&self, key: &str) -> Option<u64> {
+        let (known, vouched) = (self.read(), self.vouched());
+        let recorded = known.iter().map(|(id, known)| (id, &known.member.key));
+        let is_unrecorded = |id: &u64| match known.get(id) {
+            Some(known) => known.member.key.is_empty(),
+            None => !known.values().any(|known| known.member.removed.contains(id)),
+        };
+        let mut all = recorded.chain(vouched.keys.iter().filter(|(id, _)| is_unrecorded(id)));
+        let found = all.find(|(id, theirs)| *theirs == key && !vouched.removed.contains(id));
+        found.filter(|_| !key.is_empty()).map(|(id, _)| *id)
+    }
+
+    /// Believes that these nodes have these keys.
+    pub(crate) fn vouch(&self, keys: impl IntoIterator<Item = (u64, String)>) {
+        self.vouched().keys.extend(keys.into_iter().filter(|(_, key)| !key.is_empty()));
+    }
+
+    /// Whether an answer counts whose sender has proved `answer.key`; learns the members from one that does.
+    pub(crate) fn believe(&self, answer: &peer::HelloResponse) -> bool {
+        let holder = self.holder(&answer.key);
+        if answer.cluster_id != self.own.cluster_id {
+            // A newcomer claims nothing, and a recovered cluster has the key of the survivor.
+            return (answer.cluster_id.is_empty() && answer.node_id == 0) || holder.is_some();
+        }
+        if holder != Some(answer.node_id) {
+            return false;
+        }
+        self.vouch(answer.members.iter().map(|member| (member.node_id, member.key.clone())));
+        self.vouched().removed.extend(&answer.removed_ids);
+        true
+    }
+
+    fn vouched(&self) -> MutexGuard<'_, Vouched> {
+        self.vouched.lock().expect("no code panics while it holds this lock")
+    }
+}

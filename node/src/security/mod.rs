@@ -1,0 +1,143 @@
+//! The key and certificate of this node, and its settings for TLS (decision 22).
+//!
+//! Nodes know each other by the fingerprints of their keys. Clients know the nodes by the cluster's CA, which is
+//! in the replicated state; each node signs its own certificate with it.
+//!
+//! Invariants:
+//! - A secured node never speaks plain text again.
+//! - TLS sessions are not resumed, so each connection proves its key.
+
+pub(crate) mod certificates;
+mod verifier;
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use holdfast_machine::trust::Authority;
+use rustls::client::Resumption;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig};
+
+use crate::store::{DataDir, DirError, Network, TrustFile};
+use verifier::{OfCalled, OfCaller};
+
+/// How this node protects its connections.
+pub(crate) struct Security {
+    /// The fingerprint of its key.
+    pub(crate) key: String,
+    /// Whether it listens beyond loopback.
+    is_exposed: bool,
+    // Held for moments.
+    present: Mutex<Present>,
+    /// What TRUST contains. Held while the file is written.
+    saved: Mutex<Option<TrustFile>>,
+}
+
+struct Present {
+    trust: TrustFile,
+    certificate: Arc<CertifiedKey>,
+    /// The CA that has signed it.
+    authority: Option<Authority>,
+}
+
+impl Security {
+    pub(crate) fn new(
+        trust: TrustFile,
+        saved: Option<TrustFile>,
+        is_exposed: bool,
+    ) -> io::Result<Security> {
+        let certificate = Arc::new(certificates::self_signed(&trust.key)?);
+        let key = certificates::fingerprint(&certificate.cert).expect("we have just made it");
+        let present = Mutex::new(Present { trust, certificate, authority: None });
+        Ok(Security { key, is_exposed, present, saved: Mutex::new(saved) })
+    }
+
+    pub(crate) fn is_secured(&self) -> bool {
+        self.network() == Network::Secured
+    }
+
+    /// What this node is allowed to do.
+    pub(crate) fn network(&self) -> Network {
+        self.present().trust.network
+    }
+
+    /// What it does: an unprotected node on loopback is no less safe than any other there.
+    pub(crate) fn in_effect(&self) -> Network {
+        match self.network() {
+            Network::Secured => Network::Secured,
+            Network::Loopback | Network::Insecure if self.is_exposed => Network::Insecure,
+            Network::Loopback | Network::Insecure => Network::Loopback,
+        }
+    }
+
+    /// Reads or changes the content of TRUST, in memory.
+    pub(crate) fn trust<T>(&self, with: impl FnOnce(&mut TrustFile) -> T) -> T {
+        with(&mut self.present().trust)
+    }
+
+    /// Makes changes durable. Blocks for the disk if there are any.
+    pub(crate) fn save(&self, dir: &DataDir) -> Result<(), DirError> {
+        let mut saved = self.saved.lock().expect("no code panics while it holds this lock");
+        let trust = self.present().trust.clone();
+        if saved.as_ref() != Some(&trust) {
+            dir.write_trust(&trust)?;
+            *saved = Some(trust);
+        }
+        Ok(())
+    }
+
+    /// Presents a certificate of this CA from now on.
+    pub(crate) fn certify(&self, node_id: u64, authority: Authority) -> io::Result<()> {
+        let mut present = self.present();
+        if present.authority.as_ref() != Some(&authority) {
+            present.certificate =
+                Arc::new(certificates::signed(&present.trust.key, node_id, &authority)?);
+            present.authority = Some(authority);
+        }
+        Ok(())
+    }
+
+    /// Whether clients can verify this node. A new one cannot be verified until it has received the CA.
+    pub(crate) fn is_certified(&self) -> bool {
+        self.present().authority.is_some()
+    }
+
+    /// The settings for accepting a connection.
+    pub(crate) fn server(&self) -> ServerConfig {
+        let mut config = ServerConfig::builder_with_provider(holdfast_proto::tls::provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .expect("ring supports TLS 1.3")
+            .with_client_cert_verifier(Arc::new(OfCaller))
+            .with_cert_resolver(self.certificate());
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        config
+    }
+
+    /// The settings for calling a node. Without the hash of a CA, the caller must check that node's key.
+    pub(crate) fn client(&self, ca_hash: Option<[u8; 32]>) -> ClientConfig {
+        let mut config = holdfast_proto::tls::builder()
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(OfCalled { ca_hash }))
+            .with_client_cert_resolver(self.certificate());
+        config.resumption = Resumption::disabled();
+        config
+    }
+
+    fn certificate(&self) -> Arc<SingleCertAndKey> {
+        Arc::new(Arc::clone(&self.present().certificate).into())
+    }
+
+    fn present(&self) -> MutexGuard<'_, Present> {
+        self.present.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// Whether an endpoint, `host:port`, means each machine itself. Names are not looked up.
+pub(crate) fn is_loopback(endpoint: &str) -> bool {
+    let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
+}

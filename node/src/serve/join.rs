@@ -1,0 +1,268 @@
+//! Asking a cluster to take this node in, or to record its new address.
+
+use std::time::Duration;
+
+use holdfast_proto::secrets::JoinLine;
+use holdfast_proto::tls::Untrusted;
+use holdfast_proto::v1::cluster_client::ClusterClient;
+use holdfast_proto::{succeeds, v1};
+use tonic::Code;
+use tonic::transport::Channel;
+use tonic_types::StatusExt as _;
+
+use super::{Endpoints, ServeError, protection};
+use crate::config::Config;
+use crate::grpc::{join, own_cluster};
+use crate::raft::network::{Dialer, Expected};
+use crate::raft::roster::Roster;
+use crate::runtime;
+use crate::store::{Identity, Network};
+
+/// How long one endpoint may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// How long one endpoint may take to name its cluster.
+const STATUS_MAX: Duration = Duration::from_secs(1);
+/// Pause between tries to reach a cluster that does not answer.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// After this time the log says again why a node still waits to join. The time doubles up to
+/// [`SAY_AGAIN_MAX`], so that a node that waits for days does not fill its log.
+const SAY_AGAIN_FIRST: Duration = Duration::from_secs(10);
+const SAY_AGAIN_MAX: Duration = Duration::from_secs(600);
+
+/// How this node asks.
+pub(super) struct Asking<'a> {
+    pub(super) dialer: &'a Dialer,
+    /// Its invitation to a secured cluster.
+    pub(super) line: Option<&'a JoinLine>,
+    /// Its cluster, once it runs.
+    pub(super) roster: Option<&'a Roster>,
+}
+
+/// Why nobody took this node in.
+pub(super) enum Asked {
+    /// For good.
+    Refused(ServeError),
+    /// For now.
+    NoAnswer(String),
+}
+
+impl Asking<'_> {
+    /// Whether the endpoints belong to this directory's cluster, as far as they answer.
+    pub(super) async fn check_cluster(
+        &self,
+        own: [u8; 16],
+        endpoints: &[String],
+    ) -> Result<(), ServeError> {
+        if self.line.is_some_and(|line| line.cluster_id != own) {
+            let what = "this directory belongs to another cluster than the join line";
+            return Err(ServeError::new(
+                "foreign-cluster",
+                what,
+                "",
+                "join with an empty --data-dir",
+            ));
+        }
+        if self.dialer.security.is_secured() {
+            // Keys keep secured clusters apart, and the word of a stranger must not stop a node.
+            return Ok(());
+        }
+        let own = uuid::Uuid::from_bytes(own).to_string();
+        for endpoint in endpoints {
+            let Ok(mut client) = self.dial(endpoint).await else { continue };
+            let deadline = runtime::now() + STATUS_MAX;
+            let answer = runtime::until(deadline, client.status(v1::StatusRequest {})).await;
+            let Some(Ok(answer)) = answer else { continue };
+            let other = answer.into_inner().header.unwrap_or_default().cluster_id;
+            if succeeds(&other, &own) {
+                return Err(ServeError::replaced(&other));
+            }
+            // A node of the replaced cluster stops when it meets this one.
+            if other != own && !succeeds(&own, &other) {
+                return Err(ServeError::new(
+                    "foreign-cluster",
+                    format!(
+                        "this directory belongs to cluster {own}, but {endpoint} belongs to {other}"
+                    ),
+                    "a node cannot move to another cluster",
+                    "stop that node if it is left from before a restore; else use the directory with its \
+                 own cluster, or join with an empty --data-dir",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn join_first(
+        &self,
+        identity: Identity,
+        config: &Config,
+        members: &[String],
+        endpoints: &Endpoints,
+    ) -> Result<Identity, ServeError> {
+        let request = v1::JoinRequest {
+            node_id: config.node_id.unwrap_or(0),
+            incarnation: identity.incarnation,
+            client_endpoint: endpoints.client.clone(),
+            peer_endpoint: endpoints.peer.clone(),
+            learner_only: false,
+        };
+        let mut told = String::new();
+        let (mut say_again, mut silence) = (runtime::now(), SAY_AGAIN_FIRST);
+        loop {
+            match self.ask(members, &request).await {
+                Ok(joined) => {
+                    let (network, members) = join::welcome(joined.metadata());
+                    self.dialer.security.trust(|trust| {
+                        trust.members = members;
+                        if trust.network == Network::Loopback {
+                            trust.network = network;
+                        }
+                    });
+                    let joined = joined.into_inner();
+                    let cluster_id =
+                        uuid::Uuid::parse_str(&joined.cluster_id).map_err(|error| {
+                            let what =
+                                format!("the cluster sent an invalid id: {:?}", joined.cluster_id);
+                            ServeError::new("join-failed", what, error.to_string(), "check --join")
+                        })?;
+                    let cluster_id = Some(*cluster_id.as_bytes());
+                    return Ok(Identity { cluster_id, node_id: joined.node_id, ..identity });
+                }
+                Err(Asked::Refused(error)) => return Err(error),
+                Err(Asked::NoAnswer(cause)) => {
+                    if told != cause || runtime::now() >= say_again {
+                        tracing::info!("waiting to join a cluster: {cause}");
+                        told = cause;
+                        say_again = runtime::now() + silence;
+                        silence = SAY_AGAIN_MAX.min(silence * 2);
+                    }
+                    runtime::sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Asks to join; a node that belongs to a cluster asks no other one.
+    pub(super) async fn ask(
+        &self,
+        endpoints: &[String],
+        request: &v1::JoinRequest,
+    ) -> Result<tonic::Response<v1::JoinResponse>, Asked> {
+        let (mut causes, mut untrusted) = (Vec::new(), 0);
+        for endpoint in endpoints {
+            let mut client = match self.dial(endpoint).await {
+                Ok(client) => client,
+                Err(cause) => {
+                    untrusted += usize::from(Untrusted::caused(&cause));
+                    causes.push(format!("{endpoint}: {cause}"));
+                    continue;
+                }
+            };
+            let mut call = tonic::Request::new(request.clone());
+            // After a restore, old and new nodes have each other's addresses, and must not join each other.
+            if let Some(cluster) =
+                self.roster.and_then(|roster| roster.own().cluster_id.parse().ok())
+            {
+                call.metadata_mut().insert(own_cluster::CLUSTER, cluster);
+            }
+            if let Some(line) = self.line {
+                call.metadata_mut().insert("authorization", line.secret.bearer());
+            }
+            call.set_timeout(ANSWER_MAX);
+            match client.join(call).await {
+                Ok(response) => return Ok(response),
+                Err(status) => match self.refusal(&status, request.node_id) {
+                    Some(error) => return Err(Asked::Refused(error)),
+                    None => causes.push(format!("{endpoint}: {}", unanswered(&status))),
+                },
+            }
+        }
+        if self.line.is_some() && untrusted == endpoints.len() {
+            let what = "no node has proved the CA of the join line, so its secret was not sent";
+            return Err(Asked::Refused(not_invited(what, &causes.join("; "))));
+        }
+        Err(Asked::NoAnswer(causes.join("; ")))
+    }
+
+    async fn dial(&self, endpoint: &str) -> std::io::Result<ClusterClient<Channel>> {
+        let certified = Expected::Certified(self.line.map(|line| line.ca_hash));
+        let expected = self.roster.map_or(certified, Expected::Member);
+        self.dialer.client(endpoint, expected).await.map(ClusterClient::new)
+    }
+
+    /// The answer as an error to show, if trying again cannot help.
+    fn refusal(&self, status: &tonic::Status, node_id: u64) -> Option<ServeError> {
+        let info = status.get_details_error_info()?;
+        let message = status.message();
+        let error = match info.reason.as_str() {
+            "WIPED_DIRECTORY" => ServeError::new(
+                "wiped-directory",
+                format!("the cluster refuses this directory as n{node_id}"),
+                format!("{message}; this directory is new: was the old one wiped?"),
+                format!(
+                    "remove the old node (holdfast members remove n{node_id}), then join with an \
+                 empty directory and without --node-id"
+                ),
+            ),
+            "COPIED_DIRECTORY" => ServeError::new(
+                "copied-directory",
+                "the cluster refuses this directory",
+                message,
+                "stop this node and join with an empty directory; never run a copy beside its original",
+            ),
+            "ID_USED_BEFORE" => ServeError::new(
+                "id-used-before",
+                format!("the cluster refuses the id n{node_id}"),
+                message,
+                "omit --node-id; the cluster then chooses an id",
+            ),
+            "BAD_REQUEST" => ServeError::new(
+                "join-failed",
+                "the cluster refuses this node",
+                message,
+                "check --advertise-client and --advertise-peer",
+            ),
+            "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
+            // A member gets these from a node that is behind, or ahead.
+            "NOT_INVITED" | "UNAUTHENTICATED" | "TLS_REQUIRED" if self.roster.is_none() => {
+                not_invited("the cluster refuses this node", message)
+            }
+            _ => return None,
+        };
+        Some(error)
+    }
+}
+
+fn not_invited(what: &str, cause: &str) -> ServeError {
+    let help = "get a join line with holdfast members invite, and run it on this machine";
+    ServeError::new("not-invited", what, cause, help)
+}
+
+/// Why a node that accepts connections does not take this one in yet.
+fn unanswered(status: &tonic::Status) -> String {
+    let is_silent = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
+    if status.code() == Code::Unimplemented {
+        "this is the peer port of a node; give its client port to --join, 7480 by default"
+            .to_owned()
+    } else if is_silent && status.get_details_error_info().is_none() {
+        "it accepts connections but does not answer, like a node that waits to join itself. If no node \
+         has a cluster yet, form one first: holdfast form"
+            .to_owned()
+    } else {
+        status.message().to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_endpoint_may_be_a_node_that_waits_itself() {
+        let silent = unanswered(&tonic::Status::deadline_exceeded("Timeout expired"));
+        assert!(silent.contains("holdfast form"), "{silent}");
+        let peer = unanswered(&tonic::Status::unimplemented(""));
+        assert!(peer.contains("peer port"), "{peer}");
+        assert_eq!(unanswered(&tonic::Status::unavailable("no leader")), "no leader");
+    }
+}

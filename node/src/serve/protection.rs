@@ -1,0 +1,133 @@
+//! Decides at the start whether a node is secured.
+//!
+//! | directory | is |
+//! |---|---|
+//! | forms a cluster | secured, unless it is on loopback or told otherwise |
+//! | joins with a line | secured |
+//! | joins without one | as its cluster is |
+//! | has run before | as its TRUST says; without that file, as unprotected as it was |
+
+use std::path::Path;
+
+use holdfast_proto::secrets::JoinLine;
+
+use super::ServeError;
+use crate::config::{Config, Start};
+use crate::security::{Security, certificates};
+use crate::store::{DataDir, Network, TrustFile};
+
+/// How a node gets into its cluster, and how it protects it. The default is right for every later start.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Access {
+    /// Whether to use TLS.
+    pub protection: Protection,
+    /// Stop as soon as the cluster has accepted the node, so that a service manager can start it.
+    pub only_join: bool,
+    /// Add an admin, and write its credential to `admin.credential` in the data directory.
+    pub new_admin: bool,
+    /// Called when this start has formed a secured cluster.
+    pub on_formed: Option<OnFormed>,
+}
+
+/// Gets the path of the admin's credential, and the lines that invite two more nodes.
+pub(super) type OnFormed = Box<dyn FnOnce(&Path, &[JoinLine]) + Send + Sync>;
+
+/// Whether a node uses TLS.
+#[derive(Debug, Default)]
+pub enum Protection {
+    /// A new cluster is secured if it listens beyond loopback; an existing one stays as it is.
+    #[default]
+    Usual,
+    /// A new cluster is secured even on loopback; an existing one must be secured.
+    Secured,
+    /// The node joins a secured cluster, or has joined it, with this line.
+    Invited(JoinLine),
+    /// Plain text at any address.
+    Insecure,
+}
+
+/// Decides, and writes nothing.
+pub(super) fn decide(
+    config: &Config,
+    access: &Access,
+    dir: &DataDir,
+) -> Result<Security, ServeError> {
+    let saved = dir.trust()?;
+    let is_member = dir.identity().is_some_and(|identity| identity.cluster_id.is_some());
+    let forms =
+        if is_member { dir.founds() && saved.is_none() } else { config.start == Start::Form };
+    // A node that only listens on loopback is reached through something that its operator has set up.
+    let is_exposed = [config.client_addr, config.peer_addr]
+        .iter()
+        .any(|addr| !addr.ip().to_canonical().is_loopback());
+    let mut trust = saved.clone().unwrap_or_else(|| TrustFile {
+        network: Network::Insecure,
+        key: certificates::new_key(),
+        owes_admin: false,
+        members: Default::default(),
+    });
+    let present = (is_member && !forms).then_some(trust.network);
+    let wrong = |what: &str, help: &str| Err(ServeError::new("bad-config", what, "", help));
+    trust.network = match (&access.protection, present) {
+        (Protection::Insecure, Some(Network::Secured)) => {
+            return wrong("a secured cluster stays secured", "start without --insecure-network");
+        }
+        (
+            Protection::Secured | Protection::Invited(_),
+            Some(Network::Loopback | Network::Insecure),
+        ) => {
+            let help = "start the node with holdfast serve, and run holdfast trust secure; or use an empty --data-dir";
+            return wrong("the cluster of this data directory is not secured", help);
+        }
+        (Protection::Secured, None) if !forms => {
+            return wrong(
+                "--secure is for forming a cluster",
+                "to join one, use the line of holdfast members invite",
+            );
+        }
+        (Protection::Insecure, _) => Network::Insecure,
+        (Protection::Secured | Protection::Invited(_), _) => Network::Secured,
+        (Protection::Usual, Some(present)) => present,
+        (Protection::Usual, None) if forms && is_exposed => Network::Secured,
+        (Protection::Usual, None) => Network::Loopback,
+    };
+    let is_secured = trust.network == Network::Secured;
+    if access.new_admin && !is_secured {
+        return wrong("a cluster that is not secured has no admins", "start without --new-admin");
+    }
+    trust.owes_admin = is_secured && (forms || access.new_admin || (is_member && trust.owes_admin));
+    Security::new(trust, saved, is_exposed).map_err(|error| wrong_key(dir, &error.to_string()))
+}
+
+/// Refuses to open a loopback cluster to a network, and warns of a cluster that is open.
+pub(super) fn check_exposure(security: &Security) -> Result<(), ServeError> {
+    if security.in_effect() == Network::Insecure {
+        if security.network() == Network::Loopback {
+            return Err(loopback_only(
+                "the cluster was formed on loopback, so it has no TLS and no credentials",
+            ));
+        }
+        tracing::warn!(
+            "insecure network: anybody who reaches this node can read and change everything; see holdfast trust secure"
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn loopback_only(cause: &str) -> ServeError {
+    let help = "run holdfast trust secure while the cluster is on loopback; or, on a trusted network, start each \
+                node once with --insecure-network";
+    ServeError::new(
+        "loopback-only",
+        "this node may not use an address beyond loopback",
+        cause,
+        help,
+    )
+}
+
+pub(super) fn wrong_key(dir: &DataDir, cause: &str) -> ServeError {
+    let what = format!("the key in {} cannot be used", dir.path().join("TRUST").display());
+    let help = "remove the node from the cluster, then join a new one with an empty data directory";
+    ServeError::new("bad-identity", what, cause, help)
+}

@@ -1,0 +1,249 @@
+//! The two texts that give access to a secured cluster: credential files and join lines.
+//!
+//! Invariant: no error and no `Debug` output of this module contains a secret.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::rand::{SecureRandom as _, SystemRandom};
+use serde::{Deserialize, Serialize};
+
+const TOKEN_PREFIX: &str = "hfc1_";
+const LINE_PREFIX: &str = "hfj1_";
+const SCHEMA: &str = "holdfast.credential/v1";
+/// The largest credential file or join line, in bytes. Both are below 1 KiB for three nodes.
+pub const TEXT_BYTES_MAX: u64 = 64 << 10;
+
+/// The SHA-256 hash of some bytes.
+pub fn sha256(bytes: &[u8]) -> [u8; 32] {
+    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+/// A text without the tokens and join lines in it, for messages that repeat what a user typed.
+pub fn redacted(text: &str) -> String {
+    [TOKEN_PREFIX, LINE_PREFIX].iter().fold(text.to_owned(), |text, prefix| {
+        let mut parts = text.split(prefix);
+        let first = parts.next().unwrap_or_default().to_owned();
+        parts.fold(first, |text, part| {
+            let rest =
+                part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_…".contains(c));
+            text + prefix + "…" + rest
+        })
+    })
+}
+
+/// 128 random bits that prove who a caller is.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Token([u8; 16]);
+
+impl Token {
+    /// A new token, from the system's random source.
+    pub fn random() -> Token {
+        let mut bytes = [0; 16];
+        SystemRandom::new().fill(&mut bytes).expect("the system has a random source");
+        Token(bytes)
+    }
+
+    /// The hash of its text, which is all that a cluster stores.
+    pub fn hash(&self) -> [u8; 32] {
+        sha256(String::from(self.clone()).as_bytes())
+    }
+
+    /// The public number under which a cluster lists it.
+    pub fn id(&self) -> u64 {
+        u64::from_be_bytes(*self.hash().first_chunk().expect("a hash has 32 bytes"))
+    }
+
+    /// The value of the metadata `authorization`.
+    pub fn bearer(&self) -> tonic::metadata::AsciiMetadataValue {
+        let text = format!("Bearer {}", String::from(self.clone()));
+        let mut value: tonic::metadata::AsciiMetadataValue = text.parse().expect("it is ASCII");
+        value.set_sensitive(true);
+        value
+    }
+}
+
+impl From<Token> for String {
+    fn from(token: Token) -> String {
+        format!("{TOKEN_PREFIX}{}", hex::encode(token.0))
+    }
+}
+
+impl TryFrom<String> for Token {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Token, Self::Error> {
+        let bytes = text.strip_prefix(TOKEN_PREFIX).and_then(|digits| hex::decode(digits).ok());
+        bytes.and_then(|bytes| bytes.try_into().ok()).map(Token).ok_or("not a token")
+    }
+}
+
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Token(…)")
+    }
+}
+
+/// Everything that a client needs to reach a secured cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CredentialFile {
+    schema: String,
+    /// The name of the credential.
+    pub name: String,
+    /// The client endpoints of the members when the file was written.
+    pub endpoints: Vec<String>,
+    /// The cluster's CA, as PEM.
+    pub ca: String,
+    /// The secret.
+    pub token: Token,
+}
+
+impl CredentialFile {
+    /// A credential with a new token, which no cluster knows yet.
+    pub fn new(name: &str, endpoints: Vec<String>, ca: &str) -> CredentialFile {
+        let (schema, name, ca) = (SCHEMA.to_owned(), name.to_owned(), ca.to_owned());
+        CredentialFile { schema, name, endpoints, ca, token: Token::random() }
+    }
+
+    /// Reads and checks a file. The error names it.
+    pub fn read(path: &Path) -> io::Result<CredentialFile> {
+        let mut bytes = Vec::new();
+        let read =
+            File::open(path).and_then(|file| file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes));
+        read.and_then(|_| CredentialFile::parse(&bytes)).map_err(|error| {
+            let text = format!("cannot use the credential file {}: {error}", path.display());
+            io::Error::new(error.kind(), redacted(&text))
+        })
+    }
+
+    fn parse(bytes: &[u8]) -> io::Result<CredentialFile> {
+        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+        if bytes.len() as u64 > TEXT_BYTES_MAX {
+            return Err(invalid(format!("it is larger than {TEXT_BYTES_MAX} bytes (the limit)")));
+        }
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        // The parser's own message can quote the file.
+        let file: CredentialFile = serde_json::from_slice(bytes).map_err(|error| {
+            invalid(format!("it is damaged at line {}, or is no credential file", error.line()))
+        })?;
+        if file.schema != SCHEMA {
+            return Err(invalid(format!("its schema is not {SCHEMA}")));
+        }
+        crate::tls::trusting(&file.ca)?;
+        Ok(file)
+    }
+
+    /// Creates or replaces a file, whole and durably. Only its owner can read it.
+    pub fn write(&self, path: &Path) -> io::Result<()> {
+        let path = std::path::absolute(path)?;
+        let dir = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
+        writeln!(file, "{}", serde_json::to_string_pretty(self)?)?;
+        file.as_file().sync_all()?;
+        file.persist(&path)?;
+        File::open(dir)?.sync_all()
+    }
+}
+
+/// The invitation of one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinLine {
+    /// The id of the cluster.
+    pub cluster_id: [u8; 16],
+    /// The SHA-256 hash of the CA's certificate.
+    pub ca_hash: [u8; 32],
+    /// Sent only to a node that has proved that CA.
+    pub secret: Token,
+    /// Client endpoints of members.
+    pub endpoints: Vec<String>,
+}
+
+impl JoinLine {
+    /// A line with a new secret, which the cluster does not know yet. `ca` is PEM.
+    pub fn new(cluster_id: &str, ca: &str, endpoints: Vec<String>) -> io::Result<JoinLine> {
+        let id =
+            u128::from_str_radix(&cluster_id.replace('-', ""), 16).map_err(io::Error::other)?;
+        let ca_hash = sha256(&crate::tls::certificate(ca)?);
+        Ok(JoinLine { cluster_id: id.to_be_bytes(), ca_hash, secret: Token::random(), endpoints })
+    }
+
+    /// The word that follows `holdfast join`: the fields in order and 4 bytes of their hash, in base64url.
+    pub fn encode(&self) -> String {
+        let endpoints = self.endpoints.join(",");
+        let mut bytes =
+            [&self.cluster_id[..], &self.ca_hash, &self.secret.0, endpoints.as_bytes()].concat();
+        bytes.extend(&sha256(&bytes)[..4]);
+        format!("{LINE_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    /// Finds that word in a text, such as the whole command. `None` if it is missing or mistyped.
+    pub fn decode(text: &str) -> Option<JoinLine> {
+        let word =
+            text.split_once(LINE_PREFIX)?.1.split([' ', '\t', '\r', '\n', '"', '\'']).next()?;
+        let bytes = URL_SAFE_NO_PAD.decode(word).ok()?;
+        let (fields, checksum) = bytes.split_last_chunk::<4>()?;
+        let (&cluster_id, rest) = fields.split_first_chunk()?;
+        let (&ca_hash, rest) = rest.split_first_chunk()?;
+        let (&secret, rest) = rest.split_first_chunk()?;
+        let endpoints = std::str::from_utf8(rest).ok()?.split(',').map(str::to_owned).collect();
+        let line = JoinLine { cluster_id, ca_hash, secret: Token(secret), endpoints };
+        sha256(fields).starts_with(checksum).then_some(line)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line() -> JoinLine {
+        let endpoints = vec!["10.0.0.1:7480".to_owned(), "[::1]:7480".to_owned()];
+        JoinLine { cluster_id: [1; 16], ca_hash: [2; 32], secret: Token([3; 16]), endpoints }
+    }
+
+    #[test]
+    fn a_line_is_found_in_what_people_paste() {
+        let word = line().encode();
+        for text in
+            [word.clone(), format!("\u{feff}holdfast join {word}\r\n"), format!("'{word}' --x")]
+        {
+            assert_eq!(JoinLine::decode(&text), Some(line()));
+        }
+    }
+
+    // A2
+    #[test]
+    fn every_wrong_or_missing_character_is_noticed() {
+        let word = line().encode();
+        for at in 0..word.len() {
+            let (before, after) = (&word[..at], &word[at + 1..]);
+            let other = if word[at..].starts_with('A') { 'B' } else { 'A' };
+            for wrong in
+                [before.to_owned(), format!("{before}{after}"), format!("{before}{other}{after}")]
+            {
+                assert_eq!(JoinLine::decode(&wrong), None, "{wrong}");
+            }
+        }
+    }
+
+    // A4
+    #[test]
+    fn messages_contain_no_secret() {
+        let token = String::from(line().secret);
+        assert_eq!(redacted(&format!("'{token}' or {}.", line().encode())), "'hfc1_…' or hfj1_….");
+        let as_path = CredentialFile::read(Path::new(&token)).unwrap_err();
+        let as_content = CredentialFile::parse(format!("{token:?}").as_bytes()).unwrap_err();
+        assert!(!format!("{as_path} {as_content} {:?}", line()).contains("0303"));
+    }
+
+    #[test]
+    fn a_file_has_a_size_limit() {
+        let error = |bytes| CredentialFile::parse(&vec![b' '; bytes]).unwrap_err().to_string();
+        assert!(error(64 << 10).contains("damaged"));
+        assert!(error((64 << 10) + 1).contains("the limit"));
+    }
+}
