@@ -246,7 +246,10 @@ impl LeaseHolder {
     /// # Errors
     /// As [`Locks::hold`](crate::Locks::hold).
     pub async fn acquire(&self, name: &str, slots: &Slots) -> Result<Grant, Error> {
-        let wanted = Wanted { name: name.to_owned(), slots: slots.clone() };
+        self.wait_for(Wanted::new(name, slots)).await
+    }
+
+    pub(crate) async fn wait_for(&self, wanted: Wanted) -> Result<Grant, Error> {
         line::wait(&self.held, wanted).await
     }
 
@@ -256,7 +259,7 @@ impl LeaseHolder {
     /// As [`LeaseHolder::acquire`].
     pub async fn try_acquire(&self, name: &str, slots: &Slots) -> Result<Option<Grant>, Error> {
         let locks = self.held.client().locks();
-        self.held.guard(locks.acquire(self.held.lease.id, name, slots, false)).await
+        self.held.guard(locks.acquire(self.held.lease.id, &Wanted::new(name, slots), false)).await
     }
 
     /// Releases a claim if it is still held under this token; returns whether it was.

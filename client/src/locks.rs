@@ -158,11 +158,13 @@ impl Locks {
         options: &LockOptions,
         give_up: impl Future<Output = ()>,
     ) -> Result<Option<HeldLock>, Error> {
-        let (mut give_up, mut has_waited) = (pin!(give_up), false);
+        let (mut give_up, mut first_lease) = (pin!(give_up), None);
         loop {
-            let error = match self.attempt(name, options, &mut give_up, &mut has_waited).await {
-                // Cut off or suspended for longer than the ttl: to the end of the line, once a node answers.
-                Err(error) if has_waited && !matches!(error, Error::Refused { .. }) => error,
+            let error = match self.attempt(name, options, &mut give_up, &mut first_lease).await {
+                // Cut off or suspended for longer than the ttl: back to its place in line, once a node answers.
+                Err(error) if first_lease.is_some() && !matches!(error, Error::Refused { .. }) => {
+                    error
+                }
                 result => return result,
             };
             if tokio::time::timeout(pause(options.ttl), &mut give_up).await.is_ok() {
@@ -177,16 +179,20 @@ impl Locks {
         name: &str,
         options: &LockOptions,
         give_up: impl Future<Output = ()>,
-        has_waited: &mut bool,
+        first_lease: &mut Option<u64>,
     ) -> Result<Option<HeldLock>, Error> {
         let lease = LeaseHolder::open_for_locks(&self.client, options.ttl).await?;
         let mut grant = lease.try_acquire(name, &options.slots).await;
         if matches!(grant, Ok(None)) {
-            *has_waited = true;
+            let wanted = Wanted {
+                first_lease: first_lease.unwrap_or(0),
+                ..Wanted::new(name, &options.slots)
+            };
+            first_lease.get_or_insert(lease.lease().id);
             grant = tokio::select! {
                 biased;
                 () = give_up => Ok(None),
-                granted = lease.acquire(name, &options.slots) => granted.map(Some),
+                granted = lease.wait_for(wanted) => granted.map(Some),
             };
         }
         if matches!(grant, Ok(None) | Err(Error::Refused { .. })) {
@@ -254,20 +260,20 @@ impl Locks {
     pub(crate) async fn acquire(
         &self,
         lease: u64,
-        name: &str,
-        slots: &Slots,
+        wanted: &Wanted,
         waits: bool,
     ) -> Result<Option<Grant>, Error> {
         use proto::acquire_response::Outcome;
-        let (slots, slot_names) = match slots {
+        let (slots, slot_names) = match &wanted.slots {
             Slots::Count(count) => (*count, Vec::new()),
             Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
         };
         let request = proto::AcquireRequest {
             context: None,
             namespace: self.namespace(),
-            name: name.to_owned(),
+            name: wanted.name.clone(),
             lease_id: lease,
+            first_lease_id: wanted.first_lease,
             slots: Some(slots),
             slot_names,
             only_free: !waits,
@@ -335,8 +341,16 @@ impl HeldLock {
 
 /// A lock to wait for.
 pub(crate) struct Wanted {
-    pub(crate) name: String,
-    pub(crate) slots: Slots,
+    name: String,
+    slots: Slots,
+    /// The lost lease under which the wait began; 0 if there is none.
+    first_lease: u64,
+}
+
+impl Wanted {
+    pub(crate) fn new(name: &str, slots: &Slots) -> Wanted {
+        Wanted { name: name.to_owned(), slots: slots.clone(), first_lease: 0 }
+    }
 }
 
 impl Thing for Wanted {
@@ -351,7 +365,7 @@ impl Thing for Wanted {
     }
 
     async fn ask(&self, client: &Client, lease: u64) -> Result<Option<Grant>, Error> {
-        client.locks().acquire(lease, &self.name, &self.slots, true).await
+        client.locks().acquire(lease, self, true).await
     }
 
     async fn leave(&self, client: &Client, lease: u64) -> Result<(), Error> {

@@ -439,9 +439,7 @@ async fn trouble(cluster: &Cluster, until: Instant) -> anyhow::Result<usize> {
 async fn cut(proxies: &[Proxy], until: Instant) -> anyhow::Result<usize> {
     let mut count = 0;
     while Instant::now() < until {
-        // A waiter loses its place with its lease, so a long queue needs time to move between two cuts.
-        let pause = millis(rand::random_range(1000..4000)) * scale(15, 1);
-        tokio::time::sleep(pause.min(until.saturating_duration_since(Instant::now()))).await;
+        tokio::time::sleep(millis(rand::random_range(1000..4000))).await;
         for proxy in proxies {
             proxy.cut().await?;
         }

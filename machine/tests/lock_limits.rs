@@ -20,7 +20,8 @@ impl Cluster {
     /// Whether the lease got a slot; else it waits.
     fn acquire(&mut self, lease: u64, name: &str, slots: Slots) -> Result<bool, Refusal> {
         let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
-        let acquire = locks::Command::Acquire { namespace, name, slots, lease, waits: true };
+        let acquire =
+            locks::Command::Acquire { namespace, name, slots, lease, waits: true, first_lease: 0 };
         let reply = self.run(Command::Locks(acquire))?;
         Ok(matches!(reply, Reply::Locks(locks::Reply::Granted { .. })))
     }
@@ -71,4 +72,28 @@ fn a_lease_holds_at_most_so_many_locks_and_all_are_listed() {
     let after = &first[PAGE_MAX - 1].name;
     let (rest, more) = locks::list(&cluster.state, NAMESPACE, after).expect("no fault");
     assert_eq!(((first.len() + rest.len()) as u64, more), (LOCKS_PER_LEASE_MAX, false));
+}
+
+/// Waiters that lost their leases went to the end each time, and never reached the front of a long queue.
+#[test]
+fn a_waiter_keeps_its_turn_under_a_new_lease() {
+    let mut cluster = Cluster::new();
+    let mut wait = |first_lease| {
+        let (namespace, name, lease) = (NAMESPACE.to_owned(), "kit".to_owned(), cluster.lease());
+        let acquire = locks::Command::Acquire {
+            namespace,
+            name,
+            slots: Slots::Count(1),
+            lease,
+            waits: true,
+            first_lease,
+        };
+        cluster.run(Command::Locks(acquire)).unwrap();
+        lease
+    };
+    let [_holder, first, lost, last] = [0; 4].map(&mut wait);
+    let [again, once_more, future] = [lost, lost, u64::MAX].map(wait);
+    let waiting = locks::get(&cluster.state, NAMESPACE, "kit").unwrap().unwrap().waiting;
+    assert_eq!(waiting, [first, again, lost, once_more, last, future]);
+    assert_eq!(cluster.state.audit(), Ok(Vec::new()));
 }

@@ -122,15 +122,16 @@ class Locks:
             return Lease(opened.lease_id, 0, ttl_ms / 1000)
 
         until = None if wait is None else boottime.now() + wait
-        has_lost_its_place = False
+        has_lost_a_lease, first = False, 0
         while True:
             try:
                 lease = await LeaseHolder.open_with(self._context, open_lease, ttl)
-                return await self._hold_under(lease, name, slots, until)
+                earlier, first = first, first or lease.lease.id
+                return await self._hold_under(lease, earlier, name, slots, until)
             except (LeaseLost, NotApplied, OutcomeUnknown) as error:
-                # Cut off or suspended for too long: to the end of the line, once a node answers.
-                has_lost_its_place |= isinstance(error, LeaseLost)
-                if not has_lost_its_place or (until is not None and boottime.now() >= until):
+                # Cut off or suspended for too long: back to its place in line, once a node answers.
+                has_lost_a_lease |= isinstance(error, LeaseLost)
+                if not has_lost_a_lease or (until is not None and boottime.now() >= until):
                     raise
 
     async def get(self, name: str) -> Lock | None:
@@ -164,12 +165,12 @@ class Locks:
         return (await self._context.write(calls.RELEASE_LOCK, request)).released
 
     async def _hold_under(
-        self, lease: LeaseHolder, name: str, slots: Slots, until: float | None
+        self, lease: LeaseHolder, earlier: int, name: str, slots: Slots, until: float | None
     ) -> HeldLock:
         """Ends the lease unless it gets the lock."""
         left = None if until is None else max(until - boottime.now(), 0.0)
         try:
-            held = await self._acquire(lease, name, slots, left)
+            held = await self._acquire(lease, earlier, name, slots, left)
         except BaseException:
             _give_up(lease)
             raise
@@ -179,9 +180,9 @@ class Locks:
         return held
 
     async def _acquire(
-        self, lease: LeaseHolder, name: str, slots: Slots, seconds: float | None
+        self, lease: LeaseHolder, earlier: int, name: str, slots: Slots, seconds: float | None
     ) -> HeldLock | None:
-        """Waits for a slot, for so many seconds at most."""
+        """Waits for a slot, for so many seconds at most, at the place of an earlier lease or 0."""
 
         async def ask(context: Context, *, only_free: bool = False) -> HeldLock | None:
             request = locks_pb2.AcquireRequest(
@@ -191,6 +192,7 @@ class Locks:
                 slots=slots if isinstance(slots, int) else len(slots),
                 slot_names=() if isinstance(slots, int) else slots,
                 only_free=only_free,
+                first_lease_id=earlier,
             )
             asked = await context.write(calls.ACQUIRE, request)
             outcome = asked.WhichOneof("outcome")

@@ -216,12 +216,12 @@ fn locks() -> Frozen {
     let (name, lease) = ("l".to_owned(), 300);
     let acquire = |slots, waits| {
         let (namespace, name) = (ns(), name.clone());
-        C::Acquire { namespace, name, slots, lease, waits }
+        C::Acquire { namespace, name, slots, lease, waits, first_lease: 9 }
     };
     let all = vec![
         (C::OpenLease { namespace: ns(), ttl_ms: 500, grace_ms: 500 }, "0900016efbf401fbf401"),
-        (acquire(Slots::Count(2), true), "0901016e016c0002fb2c0101"),
-        (acquire(Slots::Named(vec!["a".to_owned()]), false), "0901016e016c01010161fb2c0100"),
+        (acquire(Slots::Count(2), true), "0901016e016c0002fb2c010109"),
+        (acquire(Slots::Named(vec!["a".to_owned()]), false), "0901016e016c01010161fb2c010009"),
         (C::Release { namespace: ns(), name: name.clone(), token: 300 }, "0902016e016cfb2c01"),
         (C::StopWaiting { namespace: ns(), name: name.clone(), lease }, "0903016e016cfb2c01"),
     ];

@@ -48,7 +48,14 @@ impl Clients {
                     _ if random.one_in(15) => Slots::Count(random.below(5)),
                     _ => Slots::Count(which + 1),
                 };
-                Command::Acquire { namespace, name, slots, lease, waits: !random.one_in(4) }
+                Command::Acquire {
+                    namespace,
+                    name,
+                    slots,
+                    lease,
+                    waits: !random.one_in(4),
+                    first_lease: 0,
+                }
             }
         }
     }

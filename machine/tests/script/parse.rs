@@ -175,7 +175,7 @@ fn lock(name: &str, args: &Args) -> Result<locks::Command> {
             };
             let waits = args.flag("waits")?.unwrap_or(true);
             let (name, lease) = (args.text(0)?, args.parse(1)?);
-            locks::Command::Acquire { namespace, name, slots, lease, waits }
+            locks::Command::Acquire { namespace, name, slots, lease, waits, first_lease: 0 }
         }
         "unlock" => {
             locks::Command::Release { namespace, name: args.text(0)?, token: args.parse(1)? }

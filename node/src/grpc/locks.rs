@@ -87,6 +87,7 @@ impl Service for Calls {
             slots: self.slots(request.slots, request.slot_names)?,
             lease: request.lease_id,
             waits: !request.only_free,
+            first_lease: request.first_lease_id,
         };
         let (reply, header) = self.write_lock(&metadata, request.context, command).await?;
         let outcome = Some(match reply {

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from holdfast._wire import common_pb2 as holdfast_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17holdfast/v1/locks.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"|\n\x04Lock\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05slots\x18\x02 \x01(\r\x12\x12\n\nslot_names\x18\x03 \x03(\t\x12(\n\x07holders\x18\x04 \x03(\x0b\x32\x17.holdfast.v1.LockHolder\x12\x19\n\x11waiting_lease_ids\x18\x05 \x03(\x04\"W\n\nLockHolder\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\x12\r\n\x05token\x18\x03 \x01(\x04\x12\x1a\n\x12lease_remaining_ms\x18\x04 \x01(\x04\"w\n\x14OpenLockLeaseRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x04\x12\x10\n\x08grace_ms\x18\x04 \x01(\x04\"V\n\x15OpenLockLeaseResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\"\xb4\x01\n\x0e\x41\x63quireRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\x12\n\x05slots\x18\x05 \x01(\rH\x00\x88\x01\x01\x12\x12\n\nslot_names\x18\x06 \x03(\t\x12\x11\n\tonly_free\x18\x07 \x01(\x08\x42\x08\n\x06_slots\"\xcf\x01\n\x0f\x41\x63quireResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12+\n\x07granted\x18\x02 \x01(\x0b\x32\x18.holdfast.v1.LockGrantedH\x00\x12.\n\x07waiting\x18\x03 \x01(\x0b\x32\x1b.holdfast.v1.WaitingForLockH\x00\x12\'\n\x05taken\x18\x04 \x01(\x0b\x32\x16.holdfast.v1.LockTakenH\x00\x42\t\n\x07outcome\"*\n\x0bLockGranted\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0c\n\x04slot\x18\x02 \x01(\r\"\x1f\n\x0eWaitingForLock\x12\r\n\x05\x61head\x18\x01 \x01(\x04\"\x0b\n\tLockTaken\"p\n\x12ReleaseLockRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05token\x18\x04 \x01(\x04\"T\n\x13ReleaseLockResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x10\n\x08released\x18\x02 \x01(\x08\"s\n\x12StopWaitingRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\"R\n\x13StopWaitingResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x0e\n\x06waited\x18\x02 \x01(\x08\"Y\n\x0eGetLockRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"m\n\x0fGetLockResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12$\n\x04lock\x18\x02 \x01(\x0b\x32\x11.holdfast.v1.LockH\x00\x88\x01\x01\x42\x07\n\x05_lock\"a\n\x10ListLocksRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\nafter_name\x18\x03 \x01(\t\"p\n\x11ListLocksResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12 \n\x05locks\x18\x02 \x03(\x0b\x32\x11.holdfast.v1.Lock\x12\x0c\n\x04more\x18\x03 \x01(\x08\x32\xdb\x03\n\x05Locks\x12V\n\rOpenLockLease\x12!.holdfast.v1.OpenLockLeaseRequest\x1a\".holdfast.v1.OpenLockLeaseResponse\x12\x44\n\x07\x41\x63quire\x12\x1b.holdfast.v1.AcquireRequest\x1a\x1c.holdfast.v1.AcquireResponse\x12P\n\x0bReleaseLock\x12\x1f.holdfast.v1.ReleaseLockRequest\x1a .holdfast.v1.ReleaseLockResponse\x12P\n\x0bStopWaiting\x12\x1f.holdfast.v1.StopWaitingRequest\x1a .holdfast.v1.StopWaitingResponse\x12\x44\n\x07GetLock\x12\x1b.holdfast.v1.GetLockRequest\x1a\x1c.holdfast.v1.GetLockResponse\x12J\n\tListLocks\x12\x1d.holdfast.v1.ListLocksRequest\x1a\x1e.holdfast.v1.ListLocksResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17holdfast/v1/locks.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"|\n\x04Lock\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05slots\x18\x02 \x01(\r\x12\x12\n\nslot_names\x18\x03 \x03(\t\x12(\n\x07holders\x18\x04 \x03(\x0b\x32\x17.holdfast.v1.LockHolder\x12\x19\n\x11waiting_lease_ids\x18\x05 \x03(\x04\"W\n\nLockHolder\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\x12\r\n\x05token\x18\x03 \x01(\x04\x12\x1a\n\x12lease_remaining_ms\x18\x04 \x01(\x04\"w\n\x14OpenLockLeaseRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x04\x12\x10\n\x08grace_ms\x18\x04 \x01(\x04\"V\n\x15OpenLockLeaseResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\"\xcc\x01\n\x0e\x41\x63quireRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\x12\n\x05slots\x18\x05 \x01(\rH\x00\x88\x01\x01\x12\x12\n\nslot_names\x18\x06 \x03(\t\x12\x11\n\tonly_free\x18\x07 \x01(\x08\x12\x16\n\x0e\x66irst_lease_id\x18\x08 \x01(\x04\x42\x08\n\x06_slots\"\xcf\x01\n\x0f\x41\x63quireResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12+\n\x07granted\x18\x02 \x01(\x0b\x32\x18.holdfast.v1.LockGrantedH\x00\x12.\n\x07waiting\x18\x03 \x01(\x0b\x32\x1b.holdfast.v1.WaitingForLockH\x00\x12\'\n\x05taken\x18\x04 \x01(\x0b\x32\x16.holdfast.v1.LockTakenH\x00\x42\t\n\x07outcome\"*\n\x0bLockGranted\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0c\n\x04slot\x18\x02 \x01(\r\"\x1f\n\x0eWaitingForLock\x12\r\n\x05\x61head\x18\x01 \x01(\x04\"\x0b\n\tLockTaken\"p\n\x12ReleaseLockRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05token\x18\x04 \x01(\x04\"T\n\x13ReleaseLockResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x10\n\x08released\x18\x02 \x01(\x08\"s\n\x12StopWaitingRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\"R\n\x13StopWaitingResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x0e\n\x06waited\x18\x02 \x01(\x08\"Y\n\x0eGetLockRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"m\n\x0fGetLockResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12$\n\x04lock\x18\x02 \x01(\x0b\x32\x11.holdfast.v1.LockH\x00\x88\x01\x01\x42\x07\n\x05_lock\"a\n\x10ListLocksRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\nafter_name\x18\x03 \x01(\t\"p\n\x11ListLocksResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12 \n\x05locks\x18\x02 \x03(\x0b\x32\x11.holdfast.v1.Lock\x12\x0c\n\x04more\x18\x03 \x01(\x08\x32\xdb\x03\n\x05Locks\x12V\n\rOpenLockLease\x12!.holdfast.v1.OpenLockLeaseRequest\x1a\".holdfast.v1.OpenLockLeaseResponse\x12\x44\n\x07\x41\x63quire\x12\x1b.holdfast.v1.AcquireRequest\x1a\x1c.holdfast.v1.AcquireResponse\x12P\n\x0bReleaseLock\x12\x1f.holdfast.v1.ReleaseLockRequest\x1a .holdfast.v1.ReleaseLockResponse\x12P\n\x0bStopWaiting\x12\x1f.holdfast.v1.StopWaitingRequest\x1a .holdfast.v1.StopWaitingResponse\x12\x44\n\x07GetLock\x12\x1b.holdfast.v1.GetLockRequest\x1a\x1c.holdfast.v1.GetLockResponse\x12J\n\tListLocks\x12\x1d.holdfast.v1.ListLocksRequest\x1a\x1e.holdfast.v1.ListLocksResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,31 +41,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_OPENLOCKLEASERESPONSE']._serialized_start=402
   _globals['_OPENLOCKLEASERESPONSE']._serialized_end=488
   _globals['_ACQUIREREQUEST']._serialized_start=491
-  _globals['_ACQUIREREQUEST']._serialized_end=671
-  _globals['_ACQUIRERESPONSE']._serialized_start=674
-  _globals['_ACQUIRERESPONSE']._serialized_end=881
-  _globals['_LOCKGRANTED']._serialized_start=883
-  _globals['_LOCKGRANTED']._serialized_end=925
-  _globals['_WAITINGFORLOCK']._serialized_start=927
-  _globals['_WAITINGFORLOCK']._serialized_end=958
-  _globals['_LOCKTAKEN']._serialized_start=960
-  _globals['_LOCKTAKEN']._serialized_end=971
-  _globals['_RELEASELOCKREQUEST']._serialized_start=973
-  _globals['_RELEASELOCKREQUEST']._serialized_end=1085
-  _globals['_RELEASELOCKRESPONSE']._serialized_start=1087
-  _globals['_RELEASELOCKRESPONSE']._serialized_end=1171
-  _globals['_STOPWAITINGREQUEST']._serialized_start=1173
-  _globals['_STOPWAITINGREQUEST']._serialized_end=1288
-  _globals['_STOPWAITINGRESPONSE']._serialized_start=1290
-  _globals['_STOPWAITINGRESPONSE']._serialized_end=1372
-  _globals['_GETLOCKREQUEST']._serialized_start=1374
-  _globals['_GETLOCKREQUEST']._serialized_end=1463
-  _globals['_GETLOCKRESPONSE']._serialized_start=1465
-  _globals['_GETLOCKRESPONSE']._serialized_end=1574
-  _globals['_LISTLOCKSREQUEST']._serialized_start=1576
-  _globals['_LISTLOCKSREQUEST']._serialized_end=1673
-  _globals['_LISTLOCKSRESPONSE']._serialized_start=1675
-  _globals['_LISTLOCKSRESPONSE']._serialized_end=1787
-  _globals['_LOCKS']._serialized_start=1790
-  _globals['_LOCKS']._serialized_end=2265
+  _globals['_ACQUIREREQUEST']._serialized_end=695
+  _globals['_ACQUIRERESPONSE']._serialized_start=698
+  _globals['_ACQUIRERESPONSE']._serialized_end=905
+  _globals['_LOCKGRANTED']._serialized_start=907
+  _globals['_LOCKGRANTED']._serialized_end=949
+  _globals['_WAITINGFORLOCK']._serialized_start=951
+  _globals['_WAITINGFORLOCK']._serialized_end=982
+  _globals['_LOCKTAKEN']._serialized_start=984
+  _globals['_LOCKTAKEN']._serialized_end=995
+  _globals['_RELEASELOCKREQUEST']._serialized_start=997
+  _globals['_RELEASELOCKREQUEST']._serialized_end=1109
+  _globals['_RELEASELOCKRESPONSE']._serialized_start=1111
+  _globals['_RELEASELOCKRESPONSE']._serialized_end=1195
+  _globals['_STOPWAITINGREQUEST']._serialized_start=1197
+  _globals['_STOPWAITINGREQUEST']._serialized_end=1312
+  _globals['_STOPWAITINGRESPONSE']._serialized_start=1314
+  _globals['_STOPWAITINGRESPONSE']._serialized_end=1396
+  _globals['_GETLOCKREQUEST']._serialized_start=1398
+  _globals['_GETLOCKREQUEST']._serialized_end=1487
+  _globals['_GETLOCKRESPONSE']._serialized_start=1489
+  _globals['_GETLOCKRESPONSE']._serialized_end=1598
+  _globals['_LISTLOCKSREQUEST']._serialized_start=1600
+  _globals['_LISTLOCKSREQUEST']._serialized_end=1697
+  _globals['_LISTLOCKSRESPONSE']._serialized_start=1699
+  _globals['_LISTLOCKSRESPONSE']._serialized_end=1811
+  _globals['_LOCKS']._serialized_start=1814
+  _globals['_LOCKS']._serialized_end=2289
 # @@protoc_insertion_point(module_scope)

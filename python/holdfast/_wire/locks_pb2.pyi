@@ -53,7 +53,7 @@ class OpenLockLeaseResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
 class AcquireRequest(_message.Message):
-    __slots__ = ("context", "namespace", "name", "lease_id", "slots", "slot_names", "only_free")
+    __slots__ = ("context", "namespace", "name", "lease_id", "slots", "slot_names", "only_free", "first_lease_id")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +61,7 @@ class AcquireRequest(_message.Message):
     SLOTS_FIELD_NUMBER: _ClassVar[int]
     SLOT_NAMES_FIELD_NUMBER: _ClassVar[int]
     ONLY_FREE_FIELD_NUMBER: _ClassVar[int]
+    FIRST_LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     name: str
@@ -68,7 +69,8 @@ class AcquireRequest(_message.Message):
     slots: int
     slot_names: _containers.RepeatedScalarFieldContainer[str]
     only_free: bool
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., name: _Optional[str] = ..., lease_id: _Optional[int] = ..., slots: _Optional[int] = ..., slot_names: _Optional[_Iterable[str]] = ..., only_free: bool = ...) -> None: ...
+    first_lease_id: int
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., name: _Optional[str] = ..., lease_id: _Optional[int] = ..., slots: _Optional[int] = ..., slot_names: _Optional[_Iterable[str]] = ..., only_free: bool = ..., first_lease_id: _Optional[int] = ...) -> None: ...
 
 class AcquireResponse(_message.Message):
     __slots__ = ("header", "granted", "waiting", "taken")

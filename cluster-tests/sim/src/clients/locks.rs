@@ -35,6 +35,7 @@ async fn take(client: &mut Client) -> Option<()> {
             slots: Slots::Count(slots),
             lease,
             waits: client.random.random_bool(0.8),
+            first_lease: 0,
         };
         match client.write(Command::Locks(acquire)).await?.ok()? {
             Reply::Locks(locks::Reply::Granted { token, .. }) => break token,

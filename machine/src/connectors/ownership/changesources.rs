@@ -378,7 +378,7 @@ fn wait(txn: &mut Txn<'_>, namespace: &str, changesource: i64, lease: u64) -> Re
     let reply = claim(txn, namespace, changesource, lease)?;
     if let Reply::AlreadyClaimed(_) = reply {
         let head = known_head(txn.view(), namespace, changesource)?;
-        let ahead = queues::SOURCES.join(txn, namespace, &head, lease)?;
+        let ahead = queues::SOURCES.join(txn, namespace, &head, lease, txn.revision)?;
         return Ok(Reply::Waiting { ahead });
     }
     Ok(reply)

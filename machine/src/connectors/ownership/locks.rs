@@ -155,6 +155,8 @@ pub enum Command {
         lease: u64,
         /// Whether the lease stands in line if no slot is free.
         waits: bool,
+        /// The first lease under which its holder has waited for this grant; 0 for a new waiter.
+        first_lease: u64,
     },
     /// Gives a slot back, if it is held under this token.
     Release { namespace: String, name: String, token: u64 },
@@ -279,9 +281,11 @@ impl Operation for Command {
                 let lease = leases::open(txn, namespace, leases::NO_MASTER, instance, times)?;
                 Ok(Reply::Lease { lease })
             }
-            Command::Acquire { namespace, name, slots, lease, waits } => {
+            Command::Acquire { namespace, name, slots, lease, waits, first_lease } => {
                 leases::live(txn.view(), namespace, *lease)?;
-                acquire(txn, (namespace, name), slots, *lease, *waits)
+                // The id of a lease is a revision.
+                let since = if *first_lease == 0 { txn.revision } else { *first_lease };
+                acquire(txn, (namespace, name), slots, *lease, waits.then_some(since))
             }
             Command::Release { namespace, name, token } => {
                 release(txn, namespace, name, *token).map(Reply::Released).map_err(Stop::from)
@@ -300,7 +304,7 @@ fn acquire(
     (namespace, name): (&str, &String),
     slots: &Slots,
     lease: u64,
-    waits: bool,
+    waits_since: Option<u64>,
 ) -> Result<Reply, Stop> {
     let lock = LOCKS.get(txn.view(), (namespace, name))?;
     let lock = lock.unwrap_or_else(|| Lock { slots: slots.clone(), held: 0 });
@@ -319,9 +323,11 @@ fn acquire(
     if lock.held < count {
         return grant(txn, (namespace, name), lock, lease);
     }
-    match waits {
-        true => Ok(Reply::Waiting { ahead: QUEUES.join(txn, namespace, name, lease)? }),
-        false => Ok(Reply::Taken),
+    match waits_since {
+        Some(since) => {
+            Ok(Reply::Waiting { ahead: QUEUES.join(txn, namespace, name, lease, since)? })
+        }
+        None => Ok(Reply::Taken),
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! # Model
 //!
-//! A place in a queue is a lease that waits for a thing, with a ticket: the revision at which it joined. When
+//! A place in a queue is a lease that waits for a thing, with a ticket: the revision at which it joined, or
+//! at which its holder began to wait under an earlier lease. When
 //! the thing becomes free and somebody waits for it, it is noted as freed; a step of its own then grants it to
 //! the first whose lease lives, with a revision, and so a fence, of its own. Each kind of thing has queues of its
 //! own; the code is the same.
@@ -69,22 +70,24 @@ where
     K: DecodeKey + Debug + 'static,
     for<'a> &'a K: EncodeKey<Owned = K>,
 {
-    /// Puts a lease into a queue, behind all others; it stays where it is if it waits already. Says how many
-    /// are ahead of it.
+    /// Puts a lease into a queue, behind all that have waited since an earlier revision than `since`; it stays where
+    /// it is if it waits already. Says how many are ahead of it.
     pub(crate) fn join(
         &self,
         txn: &mut Txn<'_>,
         namespace: &str,
         thing: &K,
         lease: u64,
+        since: u64,
     ) -> Result<u64, Stop> {
         let queue: Vec<u64> = self
             .places
             .keys(txn.view(), (namespace, thing))
             .map(|key| key.map(|(_, _, ticket)| ticket))
             .collect::<Result<_, _>>()?;
+        let ahead = |ticket| queue.partition_point(|other| *other < ticket) as u64;
         if let Some(ticket) = self.tickets.get(txn.view(), (lease, thing))? {
-            return Ok(queue.iter().filter(|other| **other < ticket).count() as u64);
+            return Ok(ahead(ticket));
         }
         let actual = queue.len() as u64;
         if actual >= WAITERS_PER_SOURCE_MAX {
@@ -95,10 +98,12 @@ where
         if places >= PLACES_PER_LEASE_MAX {
             return Err((self.too_many_places)(lease, places, PLACES_PER_LEASE_MAX).into());
         }
-        let ticket = txn.revision;
+        let ticket = (since..txn.revision)
+            .find(|ticket| queue.binary_search(ticket).is_err())
+            .unwrap_or(txn.revision);
         self.places.put(txn, (namespace, thing, ticket), &Place { lease })?;
         self.tickets.put(txn, (lease, thing), &ticket)?;
-        Ok(actual)
+        Ok(ahead(ticket))
     }
 
     /// Takes a lease out of a queue; false if it does not wait there.
