@@ -52,6 +52,16 @@ async fn a_million_keys() -> anyhow::Result<()> {
     cluster.settled().await?;
     report(&format!("{of}: a node is killed: start to applying writes"), seconds(began.elapsed()));
 
+    cluster.kill_all();
+    let began = Instant::now();
+    for index in 0..cluster.size() {
+        cluster.start_node(index)?;
+    }
+    cluster.settled().await?;
+    let took = seconds(began.elapsed());
+    report(&format!("{of}: all nodes are killed: start to applying writes"), took);
+    cluster.same_state().await?;
+
     let probe = Probe::start(&cluster, "joins").await?;
     let began = Instant::now();
     let joined = cluster.join()?;
@@ -68,16 +78,6 @@ async fn a_million_keys() -> anyhow::Result<()> {
     cluster.start_node(joined)?;
     let back = format!("{of}: a node comes back {keys} writes behind");
     caught_up(&cluster, joined, began, probe, &back).await?;
-
-    cluster.kill_all();
-    let began = Instant::now();
-    for index in 0..cluster.size() {
-        cluster.start_node(index)?;
-    }
-    cluster.settled().await?;
-    let took = seconds(began.elapsed());
-    report(&format!("{of}: all nodes are killed: start to applying writes"), took);
-    cluster.same_state().await?;
     cluster.finish().await
 }
 
