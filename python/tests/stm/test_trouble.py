@@ -87,12 +87,15 @@ def test_no_update_of_eight_processes_is_lost(
     def transfers() -> int:
         return sum(store.snapshot(("transfers",)).values().values())
 
+    def have_all_begun() -> bool:
+        return len(store.snapshot(("transfers",)).variables) == PROCESSES
+
     with spawn.Manager() as manager, ProcessPoolExecutor(PROCESSES, spawn) as processes:
         over = manager.Event()
         move = functools.partial(workers.move_money, faulty_cluster.endpoints, namespace, over=over)
         moving = [processes.submit(move, number) for number in range(PROCESSES)]
         try:
-            wait_until(lambda: transfers() >= PROCESSES, "all have begun")
+            wait_until(have_all_begun, "all have begun", 60)
             kill_leaders(faulty_cluster, transfers)
         finally:
             over.set()
