@@ -452,8 +452,13 @@ def test_dropped_client_closes_its_connections(cluster):
     connections = [link.connection for link in links if link is not None]
     assert [one.is_open for one in connections] == [True] * len(connections) != []
     del client, links
-    gc.collect()
-    wait_until(lambda: not any(one.is_open for one in connections), "they are closed")
+
+    def are_closed():
+        # The engine's thread may still be returning from the call, and refer to the client.
+        gc.collect()
+        return not any(one.is_open for one in connections)
+
+    wait_until(are_closed, "they are closed")
 
 
 def test_connection_that_is_made_while_its_client_closes_is_closed(hidden_cluster):

@@ -249,7 +249,7 @@ def test_lease_with_grace_outlives_nodes_that_stop(hidden_cluster, namespace, ca
             hidden_cluster.signal(node, signal.SIGTERM)
             assert lease.wait_lost(1.0) is None
             hidden_cluster.start_node(node)
-            hidden_cluster.leader()
+            hidden_cluster.wait_until_serving(node)
         assert lease.is_live
         lease.close()
     assert "has failed" not in caplog.text

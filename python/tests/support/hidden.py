@@ -76,6 +76,12 @@ class HiddenCluster:
         with open(self.directory / f"n{node}.log", "ab") as log:
             self._processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
 
+    def wait_until_serving(self, node: int) -> None:
+        """Waits until a node answers a linearizable read, so that it is part of a quorum."""
+        address = self.direct[node]
+        with Client(address, credential=self.credential, deadline=_START_SECONDS) as client:
+            client.masters.list_masters()
+
     def signal(self, node: int, number: signal.Signals) -> None:
         """Sends a node a signal; after SIGKILL or SIGTERM returns when it is gone."""
         self._processes[node].send_signal(number)
@@ -97,9 +103,11 @@ class HiddenCluster:
             proxy.loss = proxy.delay = 0.0
             proxy.listen()
             proxy.cut()
-        for node, process in list(self._processes.items()):
-            if process.poll() is not None:
-                self.start_node(node)
+        ended = [node for node, process in self._processes.items() if process.poll() is not None]
+        for node in ended:
+            self.start_node(node)
+        for node in ended:
+            self.wait_until_serving(node)
 
     def stop(self) -> None:
         """Ends all of it."""
