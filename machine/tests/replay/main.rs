@@ -18,6 +18,7 @@ mod model;
 mod random;
 mod stored;
 mod successor;
+mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -24,67 +24,23 @@
 
 pub mod creators;
 pub(crate) mod edit;
+mod read;
+mod rows;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::read::{Found, Listed, Object, Page, get, get_many, list, list_objects, object_id};
+pub(crate) use self::rows::{audit, describe};
 use crate::connectors::ownership::changesources::{self, Fence};
 use crate::connectors::values::edit::{Edit, Edited};
+use crate::connectors::values::rows::{ITEMS, Item, Named, OBJECT_IDS, OBJECTS};
 use crate::ground::encoding::raw;
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::operation::{Context, Operation};
 use crate::ground::refusal::{Field, Refusal, check_id, check_name, check_value};
-use crate::ground::rows::State;
-use crate::ground::spell::{self, Clash, spell_value};
-use crate::ground::table::{self, Counter, Described, Table, Txn, Value, View};
-use crate::ground::{Bytes, level, limits};
-
-/// Objects by namespace and id.
-const OBJECTS: Table<(String, i64), Named> = Table::new(0x20, "object");
-/// Ids of objects by namespace, name and class.
-const OBJECT_IDS: Table<(String, String, String), i64> = Table::new(0x21, "object id");
-/// Items by namespace, object and name.
-const ITEMS: Table<(String, i64, String), Item<'static>> = Table::new(0x22, "item");
-
-/// What an object is called. Never changes.
-#[derive(Debug, Serialize, Deserialize)]
-struct Named {
-    name: String,
-    class_name: String,
-}
-
-impl Value for Named {
-    const VERSION: u8 = 1;
-    type At<'a> = Named;
-}
-
-/// A value and who wrote it. All fields change with each write; races are decided by them.
-#[derive(Serialize, Deserialize)]
-struct Item<'a> {
-    /// The revision that wrote the value.
-    mod_revision: u64,
-    /// The session that wrote the value.
-    writer: u64,
-    /// The newest revision that wrote a value here from a session other than `writer`; 0 if none did.
-    other_revision: u64,
-    #[serde(borrow, serialize_with = "raw::serialize")]
-    value: &'a [u8],
-}
-
-impl std::fmt::Debug for Item<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Item")
-            .field("mod_revision", &self.mod_revision)
-            .field("writer", &self.writer)
-            .field("other_revision", &self.other_revision)
-            .field("value", &spell_value(self.value))
-            .finish()
-    }
-}
-
-impl Value for Item<'_> {
-    const VERSION: u8 = 1;
-    type At<'a> = Item<'a>;
-}
+use crate::ground::spell::{self, Clash};
+use crate::ground::table::{self, Counter, Txn, View};
+use crate::ground::{Bytes, level};
 
 /// A write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,7 +59,7 @@ pub enum Command {
         if_revision: Option<u64>,
         /// Refused once this claim has moved on.
         fence: Option<Fence>,
-        /// The state's revision when the leader admitted the set; filled in by [`State::admit`]. The set
+        /// The state's revision when the leader admitted the set; filled in by `State::admit`. The set
         /// loses to a write by another session above it.
         noted_revision: Option<u64>,
     },
@@ -473,17 +429,6 @@ pub(crate) fn judge(view: View<'_>, session: u64, command: &Command) -> Result<V
     Ok(reply.map_or(Verdict::Change { other_revision, is_absent }, Verdict::Stands))
 }
 
-impl Item<'_> {
-    /// The newest revision at which a session other than this one wrote here.
-    fn others_wrote(&self, session: u64) -> u64 {
-        if self.writer == session { self.other_revision } else { self.mod_revision }
-    }
-
-    fn value_for_reply(&self) -> Option<Bytes> {
-        (self.value.len() <= limits::REPLY_VALUE_BYTES_MAX).then(|| self.value.into())
-    }
-}
-
 /// The key of an item's row.
 pub(crate) fn item_key(item: (&str, i64, &str)) -> Vec<u8> {
     ITEMS.key(item)
@@ -512,136 +457,6 @@ fn item_to_write<'a>(
         return Err(Refusal::UnknownObject { id: object }.into());
     }
     Ok(ITEMS.get(view, (namespace, object, name))?)
-}
-
-/// A value as it is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found<'a> {
-    /// The value, byte for byte as it was written.
-    pub value: &'a [u8],
-    /// The revision that wrote it.
-    pub mod_revision: u64,
-}
-
-/// A value and the name it is kept under.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed<'a> {
-    /// Its name within the object.
-    pub name: String,
-    /// The value, byte for byte as it was written.
-    pub value: &'a [u8],
-    /// The revision that wrote it.
-    pub mod_revision: u64,
-}
-
-/// An object.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Object {
-    /// Its id.
-    pub id: i64,
-    /// Its name.
-    pub name: String,
-    /// Its class.
-    pub class_name: String,
-}
-
-/// A part of a listing.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page<T> {
-    /// What is in it, in order.
-    pub items: Vec<T>,
-    /// Whether there is more behind it.
-    pub more: bool,
-}
-
-/// The id of an object, if it exists.
-pub fn object_id(
-    state: &State,
-    namespace: &str,
-    name: &str,
-    class_name: &str,
-) -> Result<Option<i64>, Fault> {
-    OBJECT_IDS.get(state.view(), (namespace, name, class_name))
-}
-
-/// One value. None if there is no such item, or no such object.
-pub fn get<'a>(
-    state: &'a State,
-    namespace: &str,
-    object: i64,
-    name: &str,
-) -> Result<Option<Found<'a>>, Fault> {
-    let item = ITEMS.get(state.view(), (namespace, object, name))?;
-    Ok(item.map(|Item { value, mod_revision, .. }| Found { value, mod_revision }))
-}
-
-/// Those of several values that exist, in the order asked for. None if there is no such object.
-pub fn get_many<'a, N: AsRef<str>>(
-    state: &'a State,
-    namespace: &str,
-    object: i64,
-    names: &[N],
-) -> Result<Option<Vec<Listed<'a>>>, Fault> {
-    if !OBJECTS.contains(state.view(), (namespace, object)) {
-        return Ok(None);
-    }
-    let mut items = Vec::with_capacity(names.len());
-    for name in names.iter().map(AsRef::as_ref) {
-        if let Some(Found { value, mod_revision }) = get(state, namespace, object, name)? {
-            items.push(Listed { name: name.to_owned(), value, mod_revision });
-        }
-    }
-    Ok(Some(items))
-}
-
-/// The objects of a namespace behind an id (0 for the first page), in order of their ids.
-///
-/// A limit of 0, or above [`PAGE_MAX`](crate::limits::PAGE_MAX), means that many.
-pub fn list_objects(
-    state: &State,
-    namespace: &str,
-    after: i64,
-    limit: usize,
-) -> Result<Page<Object>, Fault> {
-    let mut page = Page { items: Vec::new(), more: false };
-    for row in OBJECTS.scan_after(state.view(), namespace, (namespace, after)) {
-        if page.items.len() == page_limit(limit) {
-            page.more = true;
-            break;
-        }
-        let ((_, id), Named { name, class_name }) = row?;
-        page.items.push(Object { id, name, class_name });
-    }
-    Ok(page)
-}
-
-/// The items of an object behind a name (empty for the first page), in order of their names.
-///
-/// A limit of 0, or above [`PAGE_MAX`](crate::limits::PAGE_MAX), means that many. A page also ends once its
-/// values take [`PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX). None if there is no such object.
-pub fn list<'a>(
-    state: &'a State,
-    namespace: &str,
-    object: i64,
-    after_name: &str,
-    limit: usize,
-) -> Result<Option<Page<Listed<'a>>>, Fault> {
-    let view = state.view();
-    if !OBJECTS.contains(view, (namespace, object)) {
-        return Ok(None);
-    }
-    let mut page = Page { items: Vec::new(), more: false };
-    let mut bytes = 0;
-    for row in ITEMS.scan_after(view, (namespace, object), (namespace, object, after_name)) {
-        if page.items.len() == page_limit(limit) || bytes >= limits::PAGE_BYTES_MAX {
-            page.more = true;
-            break;
-        }
-        let ((_, _, name), Item { value, mod_revision, .. }) = row?;
-        bytes += value.len();
-        page.items.push(Listed { name, value, mod_revision });
-    }
-    Ok(Some(page))
 }
 
 /// What those who watch learn of a changed row.
@@ -725,40 +540,4 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
             })
         })
     })
-}
-
-/// Spells a row of this file's tables.
-pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
-    let of_object = OBJECTS.describe(key, value);
-    of_object.or_else(|| OBJECT_IDS.describe(key, value)).or_else(|| ITEMS.describe(key, value))
-}
-
-/// Appends what does not hold of this file's invariants.
-pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
-    let mut objects = 0;
-    for row in OBJECTS.scan_all(view) {
-        let ((namespace, id), Named { name, class_name }) = row?;
-        objects += 1;
-        let key = (namespace.as_str(), name.as_str(), class_name.as_str());
-        if OBJECT_IDS.get(view, key)? != Some(id) {
-            broken.push(format!("object {id} is not found by its name"));
-        }
-    }
-    if objects != OBJECT_IDS.scan_all(view).count() {
-        broken.push(format!("{objects} objects have more names"));
-    }
-    for row in ITEMS.scan_all(view) {
-        let ((namespace, object, name), item) = row?;
-        if !OBJECTS.contains(view, (namespace.as_str(), object)) {
-            broken.push(format!("item {name} has no object {object}"));
-        }
-        if item.mod_revision > revision || item.other_revision >= item.mod_revision {
-            broken.push(format!("item {name} of object {object} is out of order: {item:?}"));
-        }
-    }
-    Ok(())
-}
-
-fn page_limit(asked: usize) -> usize {
-    if asked == 0 { limits::PAGE_MAX } else { asked.min(limits::PAGE_MAX) }
 }

@@ -1,0 +1,140 @@
+//! Reads and listings of objects and their values.
+
+use crate::connectors::values::rows::{ITEMS, Item, Named, OBJECT_IDS, OBJECTS};
+use crate::ground::fault::Fault;
+use crate::ground::limits;
+use crate::ground::rows::State;
+
+/// A value as it is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Found<'a> {
+    /// The value, byte for byte as it was written.
+    pub value: &'a [u8],
+    /// The revision that wrote it.
+    pub mod_revision: u64,
+}
+
+/// A value and the name it is kept under.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed<'a> {
+    /// Its name within the object.
+    pub name: String,
+    /// The value, byte for byte as it was written.
+    pub value: &'a [u8],
+    /// The revision that wrote it.
+    pub mod_revision: u64,
+}
+
+/// An object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Object {
+    /// Its id.
+    pub id: i64,
+    /// Its name.
+    pub name: String,
+    /// Its class.
+    pub class_name: String,
+}
+
+/// A part of a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page<T> {
+    /// What is in it, in order.
+    pub items: Vec<T>,
+    /// Whether there is more behind it.
+    pub more: bool,
+}
+
+/// The id of an object, if it exists.
+pub fn object_id(
+    state: &State,
+    namespace: &str,
+    name: &str,
+    class_name: &str,
+) -> Result<Option<i64>, Fault> {
+    OBJECT_IDS.get(state.view(), (namespace, name, class_name))
+}
+
+/// One value. None if there is no such item, or no such object.
+pub fn get<'a>(
+    state: &'a State,
+    namespace: &str,
+    object: i64,
+    name: &str,
+) -> Result<Option<Found<'a>>, Fault> {
+    let item = ITEMS.get(state.view(), (namespace, object, name))?;
+    Ok(item.map(|Item { value, mod_revision, .. }| Found { value, mod_revision }))
+}
+
+/// Those of several values that exist, in the order asked for. None if there is no such object.
+pub fn get_many<'a, N: AsRef<str>>(
+    state: &'a State,
+    namespace: &str,
+    object: i64,
+    names: &[N],
+) -> Result<Option<Vec<Listed<'a>>>, Fault> {
+    if !OBJECTS.contains(state.view(), (namespace, object)) {
+        return Ok(None);
+    }
+    let mut items = Vec::with_capacity(names.len());
+    for name in names.iter().map(AsRef::as_ref) {
+        if let Some(Found { value, mod_revision }) = get(state, namespace, object, name)? {
+            items.push(Listed { name: name.to_owned(), value, mod_revision });
+        }
+    }
+    Ok(Some(items))
+}
+
+/// The objects of a namespace behind an id (0 for the first page), in order of their ids.
+///
+/// A limit of 0, or above [`PAGE_MAX`](crate::limits::PAGE_MAX), means that many.
+pub fn list_objects(
+    state: &State,
+    namespace: &str,
+    after: i64,
+    limit: usize,
+) -> Result<Page<Object>, Fault> {
+    let mut page = Page { items: Vec::new(), more: false };
+    for row in OBJECTS.scan_after(state.view(), namespace, (namespace, after)) {
+        if page.items.len() == page_limit(limit) {
+            page.more = true;
+            break;
+        }
+        let ((_, id), Named { name, class_name }) = row?;
+        page.items.push(Object { id, name, class_name });
+    }
+    Ok(page)
+}
+
+/// The items of an object behind a name (empty for the first page), in order of their names.
+///
+/// A limit of 0, or above [`PAGE_MAX`](crate::limits::PAGE_MAX), means that many. A page also ends once its
+/// values take [`PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX). None if there is no such object.
+pub fn list<'a>(
+    state: &'a State,
+    namespace: &str,
+    object: i64,
+    after_name: &str,
+    limit: usize,
+) -> Result<Option<Page<Listed<'a>>>, Fault> {
+    let view = state.view();
+    if !OBJECTS.contains(view, (namespace, object)) {
+        return Ok(None);
+    }
+    let mut page = Page { items: Vec::new(), more: false };
+    let mut bytes = 0;
+    for row in ITEMS.scan_after(view, (namespace, object), (namespace, object, after_name)) {
+        if page.items.len() == page_limit(limit) || bytes >= limits::PAGE_BYTES_MAX {
+            page.more = true;
+            break;
+        }
+        let ((_, _, name), Item { value, mod_revision, .. }) = row?;
+        bytes += value.len();
+        page.items.push(Listed { name, value, mod_revision });
+    }
+    Ok(Some(page))
+}
+
+fn page_limit(asked: usize) -> usize {
+    if asked == 0 { limits::PAGE_MAX } else { asked.min(limits::PAGE_MAX) }
+}

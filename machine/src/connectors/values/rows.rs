@@ -1,0 +1,100 @@
+//! The rows of objects and their values.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ground::encoding::raw;
+use crate::ground::fault::Fault;
+use crate::ground::spell::spell_value;
+use crate::ground::table::{Described, Table, Value, View};
+use crate::ground::{Bytes, limits};
+
+/// Objects by namespace and id.
+pub(super) const OBJECTS: Table<(String, i64), Named> = Table::new(0x20, "object");
+/// Ids of objects by namespace, name and class.
+pub(super) const OBJECT_IDS: Table<(String, String, String), i64> = Table::new(0x21, "object id");
+/// Items by namespace, object and name.
+pub(super) const ITEMS: Table<(String, i64, String), Item<'static>> = Table::new(0x22, "item");
+
+/// What an object is called. Never changes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Named {
+    pub(super) name: String,
+    pub(super) class_name: String,
+}
+
+impl Value for Named {
+    const VERSION: u8 = 1;
+    type At<'a> = Named;
+}
+
+/// A value and who wrote it. All fields change with each write; races are decided by them.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Item<'a> {
+    /// The revision that wrote the value.
+    pub(super) mod_revision: u64,
+    /// The session that wrote the value.
+    pub(super) writer: u64,
+    /// The newest revision that wrote a value here from a session other than `writer`; 0 if none did.
+    pub(super) other_revision: u64,
+    #[serde(borrow, serialize_with = "raw::serialize")]
+    pub(super) value: &'a [u8],
+}
+
+impl std::fmt::Debug for Item<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Item")
+            .field("mod_revision", &self.mod_revision)
+            .field("writer", &self.writer)
+            .field("other_revision", &self.other_revision)
+            .field("value", &spell_value(self.value))
+            .finish()
+    }
+}
+
+impl Value for Item<'_> {
+    const VERSION: u8 = 1;
+    type At<'a> = Item<'a>;
+}
+
+impl Item<'_> {
+    /// The newest revision at which a session other than this one wrote here.
+    pub(super) fn others_wrote(&self, session: u64) -> u64 {
+        if self.writer == session { self.other_revision } else { self.mod_revision }
+    }
+
+    pub(super) fn value_for_reply(&self) -> Option<Bytes> {
+        (self.value.len() <= limits::REPLY_VALUE_BYTES_MAX).then(|| self.value.into())
+    }
+}
+
+/// Spells a row of this file's tables.
+pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
+    let of_object = OBJECTS.describe(key, value);
+    of_object.or_else(|| OBJECT_IDS.describe(key, value)).or_else(|| ITEMS.describe(key, value))
+}
+
+/// Appends what does not hold of the invariants of these rows.
+pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
+    let mut objects = 0;
+    for row in OBJECTS.scan_all(view) {
+        let ((namespace, id), Named { name, class_name }) = row?;
+        objects += 1;
+        let key = (namespace.as_str(), name.as_str(), class_name.as_str());
+        if OBJECT_IDS.get(view, key)? != Some(id) {
+            broken.push(format!("object {id} is not found by its name"));
+        }
+    }
+    if objects != OBJECT_IDS.scan_all(view).count() {
+        broken.push(format!("{objects} objects have more names"));
+    }
+    for row in ITEMS.scan_all(view) {
+        let ((namespace, object, name), item) = row?;
+        if !OBJECTS.contains(view, (namespace.as_str(), object)) {
+            broken.push(format!("item {name} has no object {object}"));
+        }
+        if item.mod_revision > revision || item.other_revision >= item.mod_revision {
+            broken.push(format!("item {name} of object {object} is out of order: {item:?}"));
+        }
+    }
+    Ok(())
+}
