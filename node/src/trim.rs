@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::raft::transfers::Transfers;
@@ -20,7 +21,7 @@ use crate::raft::types::{LogId, Raft};
 use crate::runtime;
 use crate::store::{LogStore, StateStore};
 
-/// How often it is looked after.
+/// How often the log is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How large the log behind the newest snapshot may become before another one is taken, and how
 /// much of it is kept behind a snapshot.
@@ -53,6 +54,9 @@ pub(crate) async fn run(
         let Some(purgeable) = durable.and_then(|durable| trim.purgeable(durable)) else {
             continue;
         };
+        for (node, answered) in metrics.heartbeat.into_iter().flatten() {
+            transfers.note_silence(node, answered.map_or(Duration::ZERO, |at| at.elapsed()));
+        }
         let hold = if let Some(matched) = metrics.replication {
             let matched = matched.into_iter().map(|(node, id)| (node, index(id))).collect();
             transfers.hold(runtime::now(), &matched, purgeable)

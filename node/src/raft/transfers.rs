@@ -13,6 +13,8 @@ use crate::runtime::{self, Instant};
 /// For how long the log is held for one node, from the beginning of its transfer. Longer than a
 /// transfer of the largest state takes; a node that is slower than that must not fill the disk.
 const HOLD_MAX: Duration = Duration::from_secs(600);
+/// For how long the log is held for a node that no longer answers. A node restarts within this time.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// The transfers of one node.
 #[derive(Clone, Default)]
@@ -64,6 +66,13 @@ impl Transfers {
             transfer.index.max(matched.get(node).copied().flatten().unwrap_or(0))
         };
         transfers.iter().map(needed).min()
+    }
+
+    /// Ends the hold for a node that has not answered for too long, unless its transfer is still under way.
+    pub(crate) fn note_silence(&self, node: u64, silence: Duration) {
+        if silence > SILENCE_MAX {
+            self.lock().retain(|other, transfer| *other != node || transfer.under_way);
+        }
     }
 
     /// Forgets all holds: this node does not lead any more.
@@ -120,6 +129,23 @@ mod tests {
         assert_eq!(transfers.hold(now, &BTreeMap::from([(2, None)]), 500), Some(200));
         transfers.clear();
         assert_eq!(transfers.hold(now, &matched(None), 500), None);
+    }
+
+    // A node that died right after it had joined kept the leader from purging for ten minutes.
+    #[test]
+    fn the_log_is_not_held_for_a_dead_node() {
+        let transfers = Transfers::default();
+        let hold_after = |node, silence| {
+            transfers.note_silence(node, silence);
+            transfers.hold(runtime::now(), &matched(Some(150)), 500)
+        };
+        let beyond = SILENCE_MAX + Duration::from_millis(1);
+        let transfer = transfers.begin(NEW, 100);
+        assert_eq!(hold_after(NEW, beyond), Some(150));
+        drop(transfer);
+        assert_eq!(hold_after(NEW, SILENCE_MAX), Some(150));
+        assert_eq!(hold_after(2, beyond), Some(150));
+        assert_eq!(hold_after(NEW, beyond), None);
     }
 
     // N3 G9
