@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use holdfast_client::Role;
 use holdfast_cluster_tests::{Cluster, Ended, ports, serve_until_end};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
@@ -155,19 +156,13 @@ async fn a_moved_directory_goes_on_when_told_so() -> anyhow::Result<()> {
     client.state().set(object, "before", "1").await?;
     let follower = cluster.follower().await?;
     cluster.kill(follower);
-    // As from another disk: the same place, and another inode. (Were the original deleted first,
-    // the copy might get its very inode.)
-    let (dir, copy) = (cluster.data_dir(follower), cluster.dir().join("copy"));
-    copy_dir(&dir, &copy)?;
-    std::fs::rename(&dir, cluster.dir().join("original"))?;
-    std::fs::rename(&copy, &dir)?;
+    move_to_another_disk(&cluster, follower)?;
     client.state().set(object, "while it was away", "2").await?;
 
     refused(&serve(&cluster.serve_args(follower))?, "copied-directory", 8, &["--moved"])?;
     cluster.start_node_with(follower, &["--moved".to_owned()])?;
     cluster.settled().await?;
-    let votes = |log: &String| log.contains("this node votes again");
-    cluster.wait("it votes again", async || cluster.log(follower).ok().filter(votes)).await?;
+    votes_again(&cluster, follower).await?;
     // Once is enough.
     cluster.kill(follower);
     cluster.start_node(follower)?;
@@ -175,19 +170,34 @@ async fn a_moved_directory_goes_on_when_told_so() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
+// It asked only the members that its directory names for the leader, and waited without end.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_moved_directory_goes_on_after_all_other_members_were_replaced() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    cluster.kill(2);
+    move_to_another_disk(&cluster, 2)?;
+    for old in [1, 0] {
+        let new = cluster.join()?;
+        let votes = async || cluster.status(new).await.ok().filter(|s| s.role == Role::Follower);
+        cluster.wait("the new node votes", votes).await?;
+        cluster.client().cluster().remove(old as u64 + 1).await?;
+        cluster.kill(old);
+    }
+    cluster.start_node_with(2, &["--moved".to_owned()])?;
+    votes_again(&cluster, 2).await?;
+    cluster.written_everywhere().await?;
+    cluster.finish().await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_others_goes_on_in_a_moved_directory() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, holdfast_cluster_tests::Options::default()).await?;
     cluster.kill(0);
-    let (dir, copy) = (cluster.data_dir(0), cluster.dir().join("copy"));
-    copy_dir(&dir, &copy)?;
-    std::fs::rename(&dir, cluster.dir().join("original"))?;
-    std::fs::rename(&copy, &dir)?;
+    move_to_another_disk(&cluster, 0)?;
     refused(&serve(&cluster.serve_args(0))?, "copied-directory", 8, &["--moved"])?;
     cluster.start_node_with(0, &["--moved".to_owned()])?;
     cluster.written_everywhere().await?;
-    let votes = |log: &String| log.contains("this node votes again");
-    cluster.wait("it votes again", async || cluster.log(0).ok().filter(votes)).await?;
+    votes_again(&cluster, 0).await?;
     // Once is enough.
     cluster.kill(0);
     cluster.start_node(0)?;
@@ -304,4 +314,18 @@ fn copy_dir(from: &Path, to: &PathBuf) -> anyhow::Result<()> {
     let status = Command::new("cp").arg("-a").arg(from).arg(to).status().context("run cp")?;
     ensure!(status.success(), "cp -a {} {}", from.display(), to.display());
     Ok(())
+}
+
+/// Gives a stopped node's directory another inode at the same place. The original stays, or the copy might
+/// get its inode.
+fn move_to_another_disk(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
+    let (dir, copy) = (cluster.data_dir(node), cluster.dir().join("copy"));
+    copy_dir(&dir, &copy)?;
+    std::fs::rename(&dir, cluster.dir().join("original"))?;
+    Ok(std::fs::rename(&copy, &dir)?)
+}
+
+async fn votes_again(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
+    let votes = async || cluster.log(node).ok()?.contains("this node votes again").then_some(());
+    cluster.wait("it votes again", votes).await
 }

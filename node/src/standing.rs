@@ -150,6 +150,7 @@ async fn confirmed(node: &Node) -> Option<u64> {
     }
     let others = || roster.members().into_keys().filter(|id| *id != own);
     // The leader may have joined after this directory was copied.
+    roster.learn_unlisted();
     let greeted = others().map(|id| greet(&node.peers, id));
     for answer in futures::future::join_all(greeted).await.iter().flatten() {
         roster.learn_members(answer);

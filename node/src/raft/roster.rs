@@ -17,6 +17,7 @@
 //! away (docs/operations.md).
 
 mod keys;
+mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,6 +43,8 @@ pub(crate) struct Roster {
     own: Own,
     dir: DataDir,
     known: RwLock<BTreeMap<u64, Known>>,
+    /// Nodes of this cluster that were met, but are not in the membership that this node has.
+    unlisted: Mutex<BTreeMap<u64, Member>>,
     /// The keys of members, as others have told them.
     vouched: Mutex<keys::Vouched>,
     /// How far the log went when this process opened it.
@@ -163,6 +166,7 @@ impl Roster {
             own,
             dir,
             known: RwLock::default(),
+            unlisted: Mutex::default(),
             vouched: Mutex::default(),
             began_at: OnceLock::new(),
             applied: OnceLock::new(),
@@ -235,16 +239,6 @@ impl Roster {
         self.write().entry(id).or_insert_with(new);
     }
 
-    /// Adds the members that another one knows. Only for a node in doubt, whose directory may be older
-    /// than they are.
-    pub(crate) fn learn_members(&self, answer: &peer::HelloResponse) {
-        for told in &answer.members {
-            let (peer_endpoint, incarnation) = (told.peer_endpoint.clone(), told.incarnation);
-            let member = Member { peer_endpoint, incarnation, ..Member::default() };
-            self.add_member(told.node_id, &member);
-        }
-    }
-
     pub(crate) fn member(&self, id: u64) -> Option<Member> {
         self.read().get(&id).map(|known| known.member.clone())
     }
@@ -315,7 +309,9 @@ impl Roster {
     /// Remembers where a member is, or is said to be. Nothing if this is another directory's node.
     pub(crate) fn note_endpoint(&self, id: u64, incarnation: u64, endpoint: &str) {
         let mut known = self.write();
-        let Some(known) = known.get_mut(&id) else { return };
+        let Some(known) = known.get_mut(&id) else {
+            return self.note_unlisted(id, incarnation, endpoint);
+        };
         let is_it = known.member.incarnation == incarnation && id != self.own.node_id;
         if !is_it || endpoint.is_empty() || known.elsewhere.first().is_some_and(|e| e == endpoint) {
             return;

@@ -170,3 +170,17 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
     let itself = peer::Heard { acknowledged_by: 5, ..heard(Some(progress(3, 100)), 5) };
     assert_eq!(forgotten(now, Some(progress(3, 99)), &itself), None);
 }
+
+#[test]
+fn the_newest_unlisted_nodes_are_learned_on_request_only() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let one = roster(&dir, 1, 1);
+    let last = 4 + unlisted::UNLISTED_MAX as u64;
+    for id in 4..=last {
+        one.note_endpoint(id, 10 + id, &format!("n{id}:7481"));
+    }
+    assert!(one.members().into_keys().eq(1..=3));
+    one.learn_unlisted();
+    assert!(one.members().into_keys().eq((1..=3).chain(5..=last)));
+    assert_eq!(one.endpoints(5), ["n5:7481"]);
+}
