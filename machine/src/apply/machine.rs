@@ -23,6 +23,7 @@ use crate::apply::sessions;
 use crate::apply::sessions::Standing;
 use crate::connectors::objects::{self, uploads};
 use crate::connectors::ownership::{leases, masters};
+use crate::connectors::trust;
 use crate::connectors::values::creators;
 use crate::ground::chunks::BodyChange;
 use crate::ground::fault::{Fault, Stop};
@@ -62,9 +63,10 @@ pub struct Applied {
 }
 
 impl State {
-    /// When the next lease, right to create, session or upload may lapse, by the cluster clock; at or before the
-    /// present clock if one has lapsed and is yet to be cleared away, if a freed change source is yet to be
-    /// granted, or if a committed upload is yet to settle. The leader proposes a tick when that time comes.
+    /// When the next lease, right to create, session or upload, or the last invitation, may lapse, by the cluster
+    /// clock; at or before the present clock if one has lapsed and is yet to be cleared away, if a freed change
+    /// source is yet to be granted, or if a committed upload is yet to settle. The leader proposes a tick when
+    /// that time comes.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         // A row that cannot be read is due at once: the tick's apply meets it, and faults.
         if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false)) {
@@ -75,14 +77,16 @@ impl State {
         let session = sessions::first_check_ms(self.view()).unwrap_or(Some(0));
         let deadlines = lease.into_iter().chain(creator).map(|(deadline_ms, _)| deadline_ms);
         let upload = uploads::first_deadline(self.view()).unwrap_or(Some(0));
-        deadlines.chain(session).chain(upload).min()
+        let invitation = trust::invited_until_ms(self.view()).ok().flatten();
+        deadlines.chain(session).chain(upload).chain(invitation).min()
     }
 
-    /// Whether there is a lease, or somebody has the right to create, so that a leader has to keep the
-    /// clock going.
+    /// Whether there is a lease, a right to create or an invitation, so that a leader has to keep the clock
+    /// going.
     pub fn has_lease(&self) -> bool {
         leases::first_deadline(self.view()).is_ok_and(|first| first.is_some())
             || creators::first_deadline(self.view()).is_ok_and(|first| first.is_some())
+            || trust::invited_until_ms(self.view()).is_ok_and(|until| until.is_some())
     }
 
     /// The outcome that a session keeps for a write. None if there is none, or none that can be read.

@@ -25,7 +25,7 @@ use crate::ground::operation::{Context, Operation};
 use crate::ground::owners::{self, Owned};
 use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
 use crate::ground::rows::State;
-use crate::ground::table::{Described, Table, Txn, Value, View};
+use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 
 /// One row, under the key 0.
 const AUTHORITY: Table<u8, Authority> = Table::new(0x80, "authority");
@@ -285,6 +285,11 @@ pub fn invitations(state: &State) -> Result<Vec<Invitation>, Fault> {
     all(&INVITATIONS, state.view())
 }
 
+/// When the last invitation expires; `None` if all have.
+pub(crate) fn invited_until_ms(view: View<'_>) -> Result<Option<u64>, Fault> {
+    Ok(Some(Counter::InvitedUntilMs.get(view)?).filter(|until_ms| *until_ms > view.clock_ms))
+}
+
 /// Whether a session belongs to a credential that no longer exists.
 pub(crate) fn is_orphan(view: View<'_>, session: u64) -> Result<bool, Fault> {
     Ok(Owned::Session.get(view, session)?.is_some_and(|id| !CREDENTIALS.contains(view, id)))
@@ -375,6 +380,7 @@ fn invite(txn: &mut Txn<'_>, hash: SecretHash, ttl_ms: u64) -> Result<Reply, Fau
     }
     let [deadline_ms, deadline_wall_ms] =
         [txn.clock_ms, txn.wall_ms].map(|now| now.saturating_add(ttl_ms));
+    Counter::InvitedUntilMs.set(txn, deadline_ms.max(Counter::InvitedUntilMs.get(txn.view())?))?;
     let row = Invitation { hash, deadline_ms, deadline_wall_ms, used_by: None, is_revoked: false };
     INVITATIONS.put(txn, id_of(&hash), &row).map(Ok)
 }

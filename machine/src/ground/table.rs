@@ -376,6 +376,8 @@ pub(crate) enum Counter {
     SessionsFrom = 7,
     /// The wall-clock time of the last backup, in milliseconds since 1970.
     BackupWallMs = 8,
+    /// The latest deadline of any invitation, by the cluster clock.
+    InvitedUntilMs = 9,
 }
 
 impl Counter {
@@ -416,6 +418,7 @@ impl Counter {
             Counter::Uploads => "uploads",
             Counter::SessionsFrom => "session ids",
             Counter::BackupWallMs => "time of the last backup",
+            Counter::InvitedUntilMs => "deadline of the last invitation",
         }
     }
 }
