@@ -25,8 +25,8 @@ FILE_BYTES_MAX = 64 << 10
 
 _SCHEMA = "holdfast.credential/v1"
 _TOKEN = re.compile(r"hfc1_[0-9a-fA-F]{32}")
-_SECRET = re.compile(r"hfc1_[0-9a-f]{8}\w*", re.IGNORECASE)
-"""A token, also a mistyped or incomplete one."""
+_SECRET = re.compile(r"hfc1_[0-9a-f]{8}\w*|hfj1_[\w-]{8,}", re.IGNORECASE)
+"""A token or join line, also a mistyped or incomplete one."""
 _HIDDEN = "hfc1_HIDDEN"
 
 

@@ -14,7 +14,8 @@ from holdfast._engine import http2
 from tests.support.peer import Pair, connected
 from tests.support.scale import scale
 
-BOTH = ["aio", "engine", "http2", "rpc", "twisted", *scale(["leases", "locks", "pipeline"], [])]
+BOTH = ["aio", "engine", "http2", "rpc", "twisted"]
+BOTH += scale(["leases", "locks", "pipeline", "services", "watch"], [])
 
 
 def pytest_generate_tests(metafunc):

@@ -142,3 +142,10 @@ def test_children_connect_that_are_forked_during_handshakes(secured):
         finally:
             has_ended.set()
         connecting.result()
+
+
+def test_join_line_in_place_of_a_file_is_not_repeated():
+    secret = "c2VjcmV0-b2Yg_YSBsaW5l"
+    with pytest.raises(AccessDenied) as denied:
+        Client(credential=f"hfj1_{secret}").cluster.members()
+    assert secret not in repr(denied.value)

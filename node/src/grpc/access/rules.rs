@@ -69,7 +69,7 @@ rules! { r:
     CreateStateRequest => write(&r.namespace, r.context).own(Creation, r.token());
     KeepCreatingRequest, AbandonCreatingRequest
         => write(&r.namespace, r.context).own(Creation, r.token);
-    KeepAliveRequest, CloseLeaseRequest, StopAwaitingRequest, StopWaitingRequest
+    KeepAliveRequest, StopAwaitingRequest, StopWaitingRequest
         => write(&r.namespace, r.context).own(Lease, r.lease_id);
     CommitUploadRequest, AbandonUploadRequest
         => write(&r.namespace, r.context).own(Upload, r.upload_id);
@@ -84,6 +84,9 @@ rules! { r:
         audit: (!r.active).then(|| format!(" to make master {} inactive", r.master_id)),
         ..write(&r.namespace, r.context)
     };
+    CloseLeaseRequest => write(&r.namespace, r.context)
+        .own(Lease, r.lease_id)
+        .audit(format!(" for lease {}", r.lease_id));
     AcquireRequest => write(&r.namespace, r.context).own(Lease, r.lease_id).audit(about(&r.name));
     ReleaseLockRequest => Rule {
         grant: Some((r.name.clone(), r.token)),
@@ -106,12 +109,13 @@ rules! { r:
 
     // An import moves the id counters, which all namespaces share.
     ImportRequest => only(Admin).within(&r.namespace).in_session(r.context).audit(String::new());
-    ListTrustRequest, NoteBackupRequest => only(Admin);
+    ListTrustRequest => only(Admin);
     TakeBackupRequest => Rule {
         is_local: r.read.is_some_and(|read| read.local),
         ..only(Admin).audit(String::new())
     };
-    InviteRequest, SecureRequest, RenewTrustRequest => only(Admin).audit(String::new());
+    InviteRequest, SecureRequest, RenewTrustRequest, NoteBackupRequest
+        => only(Admin).audit(String::new());
     RemoveMemberRequest, MoveLeadRequest => only(Admin).audit(format!(" for n{}", r.node_id));
     AddCredentialRequest
         => only(Admin).audit(about(r.credential.as_ref().map_or("", |new| &new.name)));
