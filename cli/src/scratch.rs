@@ -29,7 +29,7 @@ impl Scratch {
         self.dir.path()
     }
 
-    fn create(parent: &Path) -> io::Result<Scratch> {
+    pub(crate) fn create(parent: &Path) -> io::Result<Scratch> {
         for entry in fs::read_dir(parent)?.flatten() {
             let owner = || File::options().write(true).open(entry.path().join(OWNER));
             if entry.file_name().to_string_lossy().starts_with(PREFIX)

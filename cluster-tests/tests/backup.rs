@@ -138,6 +138,10 @@ async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
     }
     // What a killed node has acknowledged is mostly in its log.
     json(&cluster, "backup @/file --data-dir @/n2")?;
+    // A second recovery would replace the first, even if that one is out of reach.
+    json(&cluster, "recover @/n2 --into @/first")?;
+    refused(&cluster, "recover @/n3 @/n2 --into @/second", "replaced")?;
+    json(&cluster, "recover @/n2 --into @/second --again")?;
     restore(&cluster).await?;
     ensure!(run(&cluster, "state get poller last")?.stdout == "17\n");
     ensure!(store(&cluster.client()).load(id).await?.root().body == body);
@@ -155,6 +159,7 @@ async fn nothing_is_deleted_but_old_backups_of_the_same_cluster() -> anyhow::Res
     let first = json(&cluster, "backup @/kept --keep 2")?;
     json(&cluster, "backup @/kept --keep 2")?;
     refused(&cluster, "backup @/kept --keep 1 --local", "usage")?;
+    json(&cluster, "backup @/kept --local")?;
     let third = json(&cluster, "backup @/kept --keep 2")?;
     ensure!(third["deleted"] == serde_json::json!([first["file"]]), "{third}");
     refused(&cluster, "backup @/kept/notes", "local-files")?;
@@ -164,7 +169,7 @@ async fn nothing_is_deleted_but_old_backups_of_the_same_cluster() -> anyhow::Res
     for used in ["kept", "n1"] {
         refused(&cluster, &format!("restore {file} --data-dir @/{used}"), "not-empty")?;
     }
-    ensure!(names(&dir)?.len() == others.len() + 2, "{:?}", names(&dir));
+    ensure!(names(&dir)?.len() == others.len() + 3, "{:?}", names(&dir));
     cluster.finish().await
 }
 

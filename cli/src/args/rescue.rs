@@ -4,6 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::Args;
+use holdfast_node::rescue::Clock;
 
 use super::CallArgs;
 
@@ -41,6 +42,9 @@ pub(crate) struct RestoreArgs {
     /// Without --data-dir: only test the backup, in a scratch directory. Every restore compares the digest
     #[arg(long)]
     pub(crate) verify: bool,
+    /// Which clock is right.
+    #[command(flatten)]
+    pub(crate) clock: ClockArgs,
 }
 
 /// `holdfast recover`.
@@ -55,4 +59,24 @@ pub(crate) struct RecoverArgs {
     /// Credential file, to ask running nodes whether the cluster still works [env: HOLDFAST_CREDENTIAL]
     #[arg(long, value_name = "FILE")]
     pub(crate) credential: Option<PathBuf>,
+    /// Replace a cluster that was already recovered from these directories, and lose its writes
+    #[arg(long)]
+    pub(crate) again: bool,
+    /// Which clock is right.
+    #[command(flatten)]
+    pub(crate) clock: ClockArgs,
+}
+
+/// What `restore` and `recover` share.
+#[derive(Debug, Args)]
+pub(crate) struct ClockArgs {
+    /// Accept data from the future: the clock of this machine is right, and that of the old cluster was ahead
+    #[arg(long)]
+    trust_clock: bool,
+}
+
+impl ClockArgs {
+    pub(crate) fn chosen(&self) -> Clock {
+        if self.trust_clock { Clock::Trusted } else { Clock::Checked }
+    }
 }

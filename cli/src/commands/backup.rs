@@ -42,7 +42,7 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
         let file = unnamed.clone();
         blocking(output, "reading the backup back", move || rescue::check(&file)).await?
     };
-    let path = named.map_or_else(|| dir.join(name(&head)), Path::to_owned);
+    let path = named.map_or_else(|| dir.join(name(args, &head)), Path::to_owned);
     let stored = fs::rename(&unnamed, &path).and_then(|()| File::open(dir)?.sync_all());
     let bytes = stored
         .and_then(|()| fs::metadata(&path))
@@ -111,8 +111,9 @@ async fn write(args: &BackupArgs, path: &Path, output: Output) -> Outcome<Option
     let progress = || Progress::bytes(output, "backing up", move || *how_far.borrow());
     if let Some(data_dir) = &args.data_dir {
         let data_dir = crate::home::data_dir(data_dir)?;
-        let survivor =
-            blocking(output, "reading the directory", move || Survivor::open(&data_dir)).await?;
+        let copy = path.with_file_name("copy");
+        let read = move || Survivor::read(&data_dir, || Ok(copy));
+        let survivor = blocking(output, "reading the directory", read).await?;
         let _progress = progress();
         let writing = tokio::task::spawn_blocking(move || {
             survivor.backup(|data, done, total| sink.append(data, done, total))?;
@@ -168,10 +169,12 @@ impl Sink {
     }
 }
 
-/// By the time of its data, which is long ago for a node that has been down.
-fn name(head: &Head) -> String {
+/// By the time of its data, which is long ago for a node that has been down. The age of local data is unknown,
+/// so its name must not sort among the others.
+fn name(args: &BackupArgs, head: &Head) -> String {
+    let kind = if args.local { "local" } else { "holdfast" };
     let time = Timestamp::from_millisecond(head.unix_ms.cast_signed()).unwrap_or_default();
-    format!("holdfast-{}{}", time.strftime(STAMP), ending(head))
+    format!("{kind}-{}{}", time.strftime(STAMP), ending(head))
 }
 
 /// A mark of the cluster, so that the backups of a new one displace no others.

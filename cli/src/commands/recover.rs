@@ -1,5 +1,7 @@
 //! `holdfast recover`: compares the directories that have survived, and makes a new cluster of the best one.
 
+use std::env::temp_dir;
+
 use holdfast_node::rescue::{Survey, Survivor};
 use serde_json::{Value, json};
 
@@ -12,6 +14,7 @@ use crate::home;
 use crate::names::node_name;
 use crate::output::{Format, Output, one_line, print_line, table, table_text};
 use crate::probe::{Probe, leader};
+use crate::scratch::Scratch;
 use crate::units::clock_time;
 
 pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
@@ -20,11 +23,23 @@ pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
     for dir in &args.survivors {
         let dir = home::data_dir(dir)?;
         // One at a time: each takes the memory of a node.
-        let survey = move || Ok(Survivor::open(&dir)?.survey().clone());
+        let survey = move || {
+            let mut scratch = None;
+            let copy = || Ok(scratch.insert(Scratch::create(&temp_dir())?).path().join("copy"));
+            let survivor = Survivor::read(&dir, copy)?;
+            Ok(survivor.survey().clone())
+        };
         surveys.push(blocking(output, "reading the directory", survey).await?);
     }
     let best = best(&surveys)?;
     check_lost(best).await?;
+    if let Some(new) = surveys.iter().find_map(|survey| survey.recovered_as.as_ref())
+        && !args.again
+    {
+        return Err(Failure::new(Code::Replaced, "the cluster has already been recovered")
+            .cause(format!("cluster {new} continues it, and may have newer writes"))
+            .help("use the directories of that cluster; if they are all lost, add --again"));
+    }
     if output.format == Format::Text {
         print_line(&plan(&surveys, best));
     }
@@ -38,13 +53,15 @@ pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
         }).collect::<Value>(),
     });
     let Some(into) = &args.into else {
-        let line = format!("holdfast recover {} --into EMPTY-DIR", quoted(&best.data_dir));
+        let again = if args.again { " --again" } else { "" };
+        let line = format!("holdfast recover {} --into EMPTY-DIR{again}", quoted(&best.data_dir));
         output.answer(&format!("This is only the plan.\n\n  Recover   {line}"), || json);
         return Ok(Exit::Done);
     };
     let (from, into) = (best.data_dir.clone(), home::data_dir(into)?);
-    let founded =
-        blocking(output, "recovering", move || Survivor::open(&from)?.recover(&into)).await?;
+    let clock = args.clock.chosen();
+    let recover = move || Survivor::open(&from)?.recover(&into, clock);
+    let founded = blocking(output, "recovering", recover).await?;
     json["new_cluster"] = founded_json(&founded);
     output.answer(&format!("Recovered. {}", next_steps(&founded)), || json);
     Ok(Exit::Done)

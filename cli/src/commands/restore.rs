@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use holdfast_node::ServeError;
 use holdfast_node::backup::Head;
-use holdfast_node::rescue::{self, Founded};
+use holdfast_node::rescue::{self, Clock, Founded};
 use serde_json::{Value, json};
 
 use super::form::quoted;
@@ -35,8 +35,9 @@ pub(crate) async fn run(args: &RestoreArgs, output: Output) -> Outcome<Exit> {
         return Ok(Exit::Done);
     };
     let (file, data_dir) = (args.file.clone(), crate::home::data_dir(data_dir)?);
+    let clock = args.clock.chosen();
     let (head, founded) =
-        blocking(output, "restoring", move || rescue::restore(&file, &data_dir)).await?;
+        blocking(output, "restoring", move || rescue::restore(&file, &data_dir, clock)).await?;
     output.answer(&format!("Restored {}.\n{}", what(&head), next_steps(&founded)), || {
         let mut json = head_json("holdfast.restore/v1", &head);
         json["new_cluster"] = founded_json(&founded);
@@ -48,7 +49,9 @@ pub(crate) async fn run(args: &RestoreArgs, output: Output) -> Outcome<Exit> {
 /// Restores a backup into a scratch directory.
 pub(super) async fn verify(file: &Path, scratch: &Scratch, output: Output) -> Outcome<Head> {
     let (file, data_dir) = (file.to_owned(), scratch.path().join("restored"));
-    Ok(blocking(output, "verifying", move || rescue::restore(&file, &data_dir)).await?.0)
+    // That cluster never gives out a number.
+    let restore = move || rescue::restore(&file, &data_dir, Clock::Trusted);
+    Ok(blocking(output, "verifying", restore).await?.0)
 }
 
 /// Does work that blocks, with a sign of life meanwhile.
@@ -70,8 +73,12 @@ pub(super) fn next_steps(founded: &Founded) -> String {
         ),
         false => "holdfast serve --join IP:7480 --client-addr THEIR-IP:7480".to_owned(),
     };
-    let warning =
-        if founded.is_secured { "" } else { "It is not secured: see holdfast trust secure.\n" };
+    let warning = match founded.is_secured {
+        true => "",
+        false => {
+            "It is not secured. Run holdfast trust secure on loopback, or use --insecure-network beyond it.\n"
+        }
+    };
     format!(
         "The new cluster is {}, with n1 as its only node. All sessions, leases and locks have ended.\n{warning}\n  \
          Start   holdfast serve --data-dir {} --client-addr IP:7480\n  \

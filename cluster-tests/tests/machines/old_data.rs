@@ -73,6 +73,28 @@ async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> 
     Ok(())
 }
 
+/// Both commands migrated the directory, so the release that wrote it could no longer start there.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result<()> {
+    let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
+    let archive = data.join("ea948bb.tar.gz").to_string_lossy().into_owned();
+    let root = dir.path().to_string_lossy();
+    tar(&["-xzf", &archive, "-C", &root])?;
+    let succeed = |line: &str| {
+        let ended = Command::new(holdfast()?).args(line.split(' ')).current_dir(&dir).output()?;
+        ensure!(ended.status.success(), "{line}: {ended:?}");
+        Ok(())
+    };
+    succeed("backup file --data-dir data")?;
+    succeed("recover data")?;
+    tar(&["--compare", "-zf", &archive, "-C", &root, "--exclude", "LOCK"])?;
+    std::fs::remove_dir_all(dir.path().join("data"))?;
+    succeed("restore file --data-dir data --trust-clock")?;
+    let node = Node::start(&holdfast()?, dir.path(), "--moved").await?;
+    ensure!(node.contents().await? == std::fs::read_to_string(data.join("ea948bb.txt"))?);
+    Ok(())
+}
+
 /// Fills a directory with the released program, and writes down what is in it.
 async fn record(program: &Path, archive: &Path, contents: &Path) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;

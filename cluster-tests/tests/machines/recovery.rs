@@ -26,16 +26,16 @@ fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::R
 
         [1, 2].into_iter().try_for_each(|number| run(site.machine(number), DESTROY))?;
         let blocks = blocks_of(PAGE, "Recovering from a lost majority", "sh")?;
-        let [everywhere, compare, recover, start] = &blocks[..] else { bail!("{blocks:?}") };
+        let [everywhere, compare, recover, start, clean] = &blocks[..] else { bail!("{blocks:?}") };
         on_all(site, everywhere)?;
         says(survivor, compare, "may be missing").await?;
         run(survivor, recover)?;
         run(survivor, start)?;
         join_others(site, survivor).await?;
         says(first, &get, "1702").await?;
+        on_all(site, clean)?;
 
         on_all(site, DESTROY)?;
-        on_all(site, "rm -r /var/lib/holdfast.old")?;
         on_all(site, everywhere)?;
         run(first, &blocks_of(PAGE, "Restoring a backup", "sh")?[0])?;
         run(first, start)?;

@@ -78,19 +78,25 @@ fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result
     machines::test(2, async |site| {
         settle_in(site)?;
         let (first, second) = (site.machine(1), site.machine(2));
-        run(first, "holdfast form\nholdfast serve --node-id 1\necho $! >pid")?;
+        run(first, "holdfast form --data-dir n1\nholdfast serve --data-dir n1\necho $! >pid")?;
         says(first, "holdfast status -o json", r#""security": "loopback""#).await?;
         let exposed = "holdfast serve --client-addr 10.0.0.1:7480";
-        says(
-            first,
-            &format!("timeout 20 {exposed} --data-dir other --join 127.0.0.1:7480"),
-            "error[loopback-only]",
-        )
-        .await?;
-        run(first, "kill $(cat pid)")?;
-        says(first, &format!("timeout 20 {exposed}"), "error[loopback-only]").await?;
+        for (dir, peer) in [("a", "10.0.0.1:7481"), ("b", "127.0.0.1:7491")] {
+            let join = format!("--data-dir {dir} --peer-addr {peer} --join 127.0.0.1:7480");
+            says(first, &format!("timeout 20 {exposed} {join}"), "error[loopback-only]").await?;
+        }
+        let members = first.shell("holdfast members")?.text;
+        ensure!(members.contains("n1") && !members.contains("n2"), "{members}");
+        run(first, "holdfast backup file\nkill $(cat pid)")?;
+        // The same holds for the clusters that continue it.
+        run(first, "holdfast restore file --data-dir restored")?;
+        run(first, "flock n1/LOCK cp -a n1 old\nholdfast recover old --into recovered")?;
+        for dir in ["n1", "restored", "recovered"] {
+            let start = format!("timeout 20 {exposed} --data-dir {dir}");
+            says(first, &start, "error[loopback-only]").await?;
+        }
 
-        run(first, &format!("{exposed} --insecure-network"))?;
+        run(first, &format!("{exposed} --data-dir n1 --insecure-network"))?;
         run(
             second,
             &format!("cat >cluster <<'SCRIPT'\n{}SCRIPT", include_str!("../../../scripts/cluster")),
@@ -99,7 +105,10 @@ fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result
         run(second, &format!("HOLDFAST_BIN=/usr/local/bin/holdfast {join} >log 2>&1 &"))?;
         let status = "holdfast status --endpoints 10.0.0.2:7480";
         says(second, status, "2 of 2 voters").await?;
-        says(second, status, "insecure network").await
+        says(second, status, "insecure network").await?;
+        run(second, "holdfast trust secure --endpoints 10.0.0.2:7480")?;
+        says(second, status, "refuses plain text").await?;
+        says(second, "holdfast status --credential admin.credential", "2 of 2 voters").await
     })
 }
 

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
+use holdfast_client::{Client, ClientConfig, Credential};
 use holdfast_cluster_tests::machines::{self, Machine, Site, released};
-use holdfast_cluster_tests::{holdfast, report, scale, wait_for};
+use holdfast_cluster_tests::{holdfast, http, report, scale, wait_for};
 
 use super::load::Load;
 use super::{
@@ -66,7 +67,9 @@ fn nodes_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         third.install(&new);
         third.serve(&["--peer-addr", &third.peer_endpoint()])?;
         site.machine(2).kill();
-        all_there(&client_of(site, &[1, 3]), &keys).await
+        all_there(&client_of(site, &[1, 3]), &keys).await?;
+        site.machine(2).serve(&[])?;
+        secure(site, &keys).await
     })
 }
 
@@ -111,6 +114,22 @@ fn the_empty_nodes_of_a_false_quorum_elect_nobody() -> anyhow::Result<()> {
         begin_again(site, site.machine(1))?;
         all_there(&client_of(site, &[1, 2, 3]), &keys).await
     })
+}
+
+/// An upgraded cluster says that it is open, and one command secures it.
+async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
+    let (second, endpoint) = (site.machine(2), site.machine(2).endpoint());
+    let is_ready = async || second.status().await.ok()?.ready.then_some(());
+    wait_for("it is ready", SETTLE_MAX, is_ready).await?;
+    let metrics = http::get(&endpoint, "/metrics").await?.body;
+    ensure!(metrics.contains("holdfast_insecure_network 1"), "{metrics}");
+    let file = second.data_dir().with_extension("credential");
+    let secure = ["trust", "secure", "--endpoints", &endpoint, "--file", &file.to_string_lossy()];
+    let ended = second.holdfast(&secure)?;
+    ensure!(ended.code == Some(0), "{ended:?}");
+    ensure!(all_there(&client_of(site, &[2]), keys).await.is_err(), "plain text is served");
+    let credential = Some(Credential::read(&file)?);
+    all_there(&Client::connect_with(ClientConfig::new([&endpoint]), credential), keys).await
 }
 
 /// Three nodes started in the most natural way, with data on the first one only.

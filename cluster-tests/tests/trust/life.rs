@@ -174,6 +174,18 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
         ensure!((ahead - offset).abs() < 600, "the leader's clock is {ahead} s ahead");
         cluster.join_with(&line)?;
         cluster.settled().await?;
+        if offset > 0 {
+            restore_from_the_future(&cluster)?;
+        }
     }
     cluster.finish().await
+}
+
+/// The nodes' clocks are ahead of the command's.
+fn restore_from_the_future(cluster: &Cluster) -> anyhow::Result<()> {
+    let (file, dir) = (cluster.dir().join("file"), cluster.dir().join("restored"));
+    cluster.succeed(&["backup", text(&file), "--verify"])?;
+    let restore = ["restore", text(&file), "--data-dir", text(&dir), "--trust-clock"];
+    refused(&cluster.command(&restore[..4])?, 9, "clock-behind", "--trust-clock")?;
+    cluster.succeed(&restore).map(drop)
 }

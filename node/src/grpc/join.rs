@@ -23,6 +23,8 @@ use crate::store::Network;
 
 /// In a forwarded call: the key of the joining node. Only a member is believed.
 const KEY: &str = "holdfast-key";
+/// In a call: the joining node listens beyond loopback, and will not start in a loopback cluster.
+pub(crate) const EXPOSED: &str = "holdfast-exposed";
 /// In the answer: the leader's [`Network`]. Older releases do not send it.
 const NETWORK: &str = "holdfast-network";
 /// In the answer, once for each member: `id=key`.
@@ -42,6 +44,7 @@ impl Calls {
             return ClusterClient::new(self.dial(&leader).await?).join(forwarded(request)).await;
         }
         let (node, deadline) = (&self.0, deadline(request.metadata()));
+        let is_exposed = request.metadata().contains_key(EXPOSED);
         let v1::JoinRequest { node_id, incarnation, client_endpoint, peer_endpoint, learner_only } =
             request.into_inner();
         if incarnation == 0 {
@@ -58,10 +61,8 @@ impl Calls {
         let is_new =
             !node.peers.roster().members().values().any(|known| known.incarnation == incarnation);
         let (network, address) = (node.peers.security().network(), member.peer_endpoint.clone());
-        if is_new && network == Network::Loopback && is_elsewhere(&address) {
-            let message = format!(
-                "the cluster was formed on loopback, so it has no TLS and refuses {address:.300}"
-            );
+        if is_new && network == Network::Loopback && (is_exposed || is_elsewhere(&address)) {
+            let message = "the cluster has no TLS and no credentials".to_owned();
             return Err(node.rejected(Code::FailedPrecondition, "LOOPBACK_ONLY", message));
         }
         let joined = node

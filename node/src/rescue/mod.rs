@@ -13,7 +13,7 @@ use std::path::Path;
 
 use holdfast_machine::State;
 
-pub use successor::Founded;
+pub use successor::{Clock, Founded};
 pub use survivor::{Survey, Survivor};
 
 use crate::backup::{self, Head, Reader, damaged};
@@ -33,7 +33,7 @@ pub fn check(file: &Path) -> Result<Head, ServeError> {
 /// # Errors
 /// As [`check`]; `not-empty`, `clock-behind`, or whatever keeps the directory from being written. The
 /// directory is then as empty as it was.
-pub fn restore(file: &Path, data_dir: &Path) -> Result<(Head, Founded), ServeError> {
+pub fn restore(file: &Path, data_dir: &Path, clock: Clock) -> Result<(Head, Founded), ServeError> {
     let failed = |error| unreadable(file, &error);
     let (head, mut reader) = File::open(file).and_then(Reader::open).map_err(failed)?;
     let target = Target::take(data_dir)?;
@@ -50,8 +50,8 @@ pub fn restore(file: &Path, data_dir: &Path) -> Result<(Head, Founded), ServeErr
     if Head::of(&head.cluster_id, &state, head.unix_ms) != head {
         return Err(failed(damaged("its state has another digest than its head")));
     }
-    let origin = Origin { unix_ms: head.unix_ms, replaces: None, key: None };
-    let founded = target.found(state, origin, |put| reader.bodies(put).map_err(failed))?;
+    let origin = Origin { unix_ms: head.unix_ms, is_insecure: false, replaces: None, key: None };
+    let founded = target.found(state, origin, clock, |put| reader.bodies(put).map_err(failed))?;
     Ok((head, founded))
 }
 

@@ -44,10 +44,21 @@ pub struct Founded {
     pub is_secured: bool,
 }
 
+/// What to do if the data was written at a later time than the clock of this machine shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clock {
+    /// Refuse: this clock may be behind.
+    Checked,
+    /// Continue: the other clock was ahead.
+    Trusted,
+}
+
 /// Where a state comes from.
 pub(super) struct Origin {
     /// The latest time that it knows of, in milliseconds since 1970.
     pub(super) unix_ms: u64,
+    /// Whether its cluster was allowed plain text beyond loopback. A backup does not say.
+    pub(super) is_insecure: bool,
     /// The cluster that nodes and clients are to refuse once they meet the new one.
     pub(super) replaces: Option<Uuid>,
     /// The key of the survivor. Old nodes of a secured cluster believe only a key that they know.
@@ -75,15 +86,22 @@ impl Target {
         self,
         old: State,
         origin: Origin,
+        clock: Clock,
         bodies: impl FnOnce(Put<'_>) -> Result<(), ServeError>,
     ) -> Result<Founded, ServeError> {
         let (dir, wall_ms) = (&self.0, runtime::wall_ms());
-        let floor = floor(wall_ms, origin.unix_ms, old.header().revision)?;
+        let origin_ms = if clock == Clock::Checked { origin.unix_ms } else { 0 };
+        let floor = floor(wall_ms, origin_ms, old.header().revision)?;
         let failed = |error: io::Error| unwritable(dir.path(), &error);
         // 0 means "none" on the wire.
         let incarnation = rand::random::<u64>() | 1;
         let is_secured = trust::authority(&old).map_err(|fault| inconsistent(&fault))?.is_some();
-        let key = if is_secured { self.secure(origin.key)? } else { String::new() };
+        let network = match (is_secured, origin.is_insecure) {
+            (true, _) => Network::Secured,
+            (false, true) => Network::Insecure,
+            (false, false) => Network::Loopback,
+        };
+        let key = self.protect(network, origin.key)?;
         let members = &members(incarnation, key).map_err(failed)?;
         let succession = Succession { floor, random: rand::random(), wall_ms, members };
         let state = old.into_successor(succession).map_err(|fault| inconsistent(&fault))?;
@@ -107,19 +125,15 @@ impl Target {
         Ok(Founded { cluster_id, revision, data_dir: dir.path().to_owned(), is_secured })
     }
 
-    /// Gives the node a key, and returns its fingerprint. The admin's file may be lost with the old disks, so the
-    /// first start adds an admin.
-    fn secure(&self, key: Option<Vec<u8>>) -> Result<String, ServeError> {
-        let key = key.unwrap_or_else(certificates::new_key);
-        let trust = TrustFile {
-            network: Network::Secured,
-            key,
-            owes_admin: true,
-            members: BTreeMap::new(),
-        };
+    /// Writes TRUST, and returns the fingerprint for the member's row. The admin's file may be lost with the old
+    /// disks, so the first start of a secured cluster adds an admin.
+    fn protect(&self, network: Network, key: Option<Vec<u8>>) -> Result<String, ServeError> {
+        let (key, is_secured) =
+            (key.unwrap_or_else(certificates::new_key), network == Network::Secured);
+        let trust = TrustFile { network, key, owes_admin: is_secured, members: BTreeMap::new() };
         let security = Security::new(trust, None, false).map_err(|error| inconsistent(&error))?;
         security.save(&self.0)?;
-        Ok(security.key)
+        Ok(if is_secured { security.key } else { String::new() })
     }
 
     /// Keeps the bodies that the new state names; those of unfinished uploads are gone.
@@ -167,7 +181,8 @@ fn floor(now_ms: u64, origin_ms: u64, revision: u64) -> Result<u64, ServeError> 
             "clock-behind",
             "the clock of this machine is behind the data",
             "the new cluster derives its ids and fences from the clock, and could repeat old ones",
-            "set the clock, and run the command again",
+            "set the clock, and run the command again; if the clock of the old cluster was ahead, add \
+             --trust-clock",
         ));
     }
     Ok(floor)

@@ -4,21 +4,21 @@
 //! last entries a majority had, and each of them may have been acknowledged.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use holdfast_machine::{State, objects};
 use openraft::EntryPayload;
 use uuid::Uuid;
 
-use super::successor::{Founded, Origin, Target};
+use super::successor::{Clock, Founded, Origin, Target};
 use crate::backup::{self, Head};
 use crate::raft::codec;
 use crate::raft::machine::{apply_entry, snapshot_meta};
 use crate::runtime;
 use crate::serve::{RECOVERED_AS, ServeError};
-use crate::store::{DataDir, Hash, LogStart, LogStore, StateStore};
+use crate::store::{DataDir, Hash, LogStart, LogStore, Network, StateStore};
 
 /// How much of the log is read at a time, in bytes.
 const READ_BYTES_MAX: u64 = 1 << 20;
@@ -45,6 +45,8 @@ pub struct Survey {
     pub unix_ms: Option<u64>,
     /// The client endpoints of the members, by node id.
     pub members: BTreeMap<u64, String>,
+    /// The cluster that was recovered from this directory, if there is one.
+    pub recovered_as: Option<String>,
 }
 
 impl Survey {
@@ -71,25 +73,41 @@ struct Replayed {
 }
 
 impl Survivor {
-    /// Reads a directory, or a copy of one. A directory of an older release is migrated, as at a start.
+    /// Opens a directory, or a copy of one. A directory of an older release is migrated, as at a start.
     ///
     /// # Errors
     /// `data-dir-in-use` while its node runs, `no-cluster-here`, or the errors of a damaged directory.
     pub fn open(path: &Path) -> Result<Survivor, ServeError> {
-        let empty = || {
-            let what = format!("{} has no data of a cluster", path.display());
-            ServeError::new(
-                "no-cluster-here",
-                what,
-                "",
-                "name the data directory of a stopped node",
-            )
-        };
-        // Opening would create it.
-        if path.join("IDENTITY").try_exists().is_ok_and(|exists| !exists) {
-            return Err(empty());
+        Survivor::of(lock(path)?, path)
+    }
+
+    /// As [`Survivor::open`], but a directory of an older release stays usable by that release: it is copied to
+    /// the new path that `scratch` returns, and the copy is migrated.
+    ///
+    /// # Errors
+    /// As [`Survivor::open`]; `local-files` if the copy cannot be made.
+    pub fn read(
+        path: &Path,
+        scratch: impl FnOnce() -> io::Result<PathBuf>,
+    ) -> Result<Survivor, ServeError> {
+        let dir = lock(path)?;
+        if !dir.needs_migration() {
+            return Survivor::of(dir, path);
         }
-        let dir = DataDir::open(path, Arc::new(|_: &str| {}))?;
+        let copy = scratch().and_then(|copy| copy_dir(dir.path(), &copy).map(|()| copy));
+        let copy = copy.map_err(|error| {
+            let what = format!("cannot copy {}, which an older release wrote", path.display());
+            let help = "make space for a copy: beside the backup, or for recover in $TMPDIR";
+            ServeError::new("local-files", what, error.to_string(), help)
+        })?;
+        let mut survivor = Survivor::of(lock(&copy)?, path)?;
+        dir.path().clone_into(&mut survivor.survey.data_dir);
+        Ok(survivor)
+    }
+
+    /// Errors name `path`.
+    fn of(dir: DataDir, path: &Path) -> Result<Survivor, ServeError> {
+        let empty = || empty(path);
         let identity = dir.identity().ok_or_else(empty)?;
         let cluster_id = Uuid::from_bytes(identity.cluster_id.ok_or_else(empty)?);
         let (store, rows) = StateStore::open(&dir)?;
@@ -110,6 +128,7 @@ impl Survivor {
             revision: replayed.state.header().revision,
             unix_ms: replayed.unix_ms,
             members: members.map(|(id, member)| (*id, member.client_endpoint.clone())).collect(),
+            recovered_as: dir.forgot().and_then(|why| Some(why.strip_prefix(RECOVERED_AS)?.into())),
         };
         Ok(Survivor { dir, cluster_id, store, replayed, survey })
     }
@@ -139,16 +158,20 @@ impl Survivor {
     ///
     /// # Errors
     /// As [`restore`](super::restore).
-    pub fn recover(self, into: &Path) -> Result<Founded, ServeError> {
+    pub fn recover(self, into: &Path, clock: Clock) -> Result<Founded, ServeError> {
         let state = &self.replayed.state;
         // A damaged key must not prevent the recovery; the new node then gets a new one.
-        let key = self.dir.trust().ok().flatten().map(|trust| trust.key);
+        let trust = self.dir.trust().ok();
         let origin = Origin {
             unix_ms: self.survey.unix_ms.unwrap_or(0),
+            // Older releases have no TRUST, and no protection.
+            is_insecure: trust.as_ref().is_some_and(|trust| {
+                trust.as_ref().is_none_or(|trust| trust.network == Network::Insecure)
+            }),
             replaces: Some(self.cluster_id),
-            key,
+            key: trust.flatten().map(|trust| trust.key),
         };
-        let founded = Target::take(into)?.found(state.clone(), origin, |put| {
+        let founded = Target::take(into)?.found(state.clone(), origin, clock, |put| {
             objects::chunks(state)
                 .try_for_each(|chunk| put(&self.body(&chunk.map_err(io::Error::other)?.0.0)?))
                 .map_err(|error| damaged(self.dir.path(), &error))
@@ -160,6 +183,28 @@ impl Survivor {
     fn body(&self, hash: &Hash) -> io::Result<Arc<[u8]>> {
         self.replayed.bodies.get(hash).cloned().map_or_else(|| self.store.body(hash), Ok)
     }
+}
+
+fn lock(path: &Path) -> Result<DataDir, ServeError> {
+    // Opening would create it.
+    if path.join("IDENTITY").try_exists().is_ok_and(|exists| !exists) {
+        return Err(empty(path));
+    }
+    Ok(DataDir::open(path, Arc::new(|_: &str| {}))?)
+}
+
+fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        let (from, to) = (from.join(&name), to.join(&name));
+        if from.is_file() {
+            fs::copy(from, to)?;
+        } else if from.is_dir() && name != "lost+found" {
+            copy_dir(&from, &to)?;
+        }
+    }
+    Ok(())
 }
 
 fn replay(state: State, log: &LogStore, start: &LogStart) -> io::Result<Replayed> {
@@ -193,6 +238,11 @@ fn replay(state: State, log: &LogStore, start: &LogStart) -> io::Result<Replayed
         }
     }
     Ok(replayed)
+}
+
+fn empty(path: &Path) -> ServeError {
+    let what = format!("{} has no data of a cluster", path.display());
+    ServeError::new("no-cluster-here", what, "", "name the data directory of a stopped node")
 }
 
 fn damaged(path: &Path, error: &io::Error) -> ServeError {

@@ -71,6 +71,11 @@ impl Security {
         }
     }
 
+    /// Whether it listens beyond loopback although it may only use loopback.
+    pub(crate) fn is_exposed_unasked(&self) -> bool {
+        self.is_exposed && self.network() == Network::Loopback
+    }
+
     /// Reads or changes the content of TRUST, in memory.
     pub(crate) fn trust<T>(&self, with: impl FnOnce(&mut TrustFile) -> T) -> T {
         with(&mut self.present().trust)

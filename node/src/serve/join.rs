@@ -165,6 +165,9 @@ impl Asking<'_> {
             {
                 call.metadata_mut().insert(own_cluster::CLUSTER, cluster);
             }
+            if self.dialer.security.is_exposed_unasked() {
+                call.metadata_mut().insert(join::EXPOSED, 1.into());
+            }
             if let Some(line) = self.line {
                 call.metadata_mut().insert("authorization", line.secret.bearer());
             }

@@ -102,12 +102,10 @@ pub(super) fn decide(
 
 /// Refuses to open a loopback cluster to a network, and warns of a cluster that is open.
 pub(super) fn check_exposure(security: &Security) -> Result<(), ServeError> {
+    if security.is_exposed_unasked() {
+        return Err(loopback_only("the cluster has no TLS and no credentials"));
+    }
     if security.in_effect() == Network::Insecure {
-        if security.network() == Network::Loopback {
-            return Err(loopback_only(
-                "the cluster was formed on loopback, so it has no TLS and no credentials",
-            ));
-        }
         tracing::warn!(
             "insecure network: anybody who reaches this node can read and change everything; see holdfast trust secure"
         );

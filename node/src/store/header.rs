@@ -223,6 +223,11 @@ impl DataDir {
         }
     }
 
+    /// Whether opening its stores makes it unusable for the release that wrote it.
+    pub(crate) fn needs_migration(&self) -> bool {
+        self.layout().log == LogFormat::Sled
+    }
+
     /// How many bytes the file system of this directory has left for an ordinary user.
     pub fn free_bytes(&self) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(&self.0.path)?;
