@@ -100,12 +100,16 @@ impl LeaseHolder {
         LeaseHolder::open_as(client, Some((name, instance)), ttl, grace).await
     }
 
-    /// Opens a lease for locks alone, and keeps it alive.
+    /// Opens a lease for locks alone, and keeps it alive. A `grace` of zero is none.
     ///
     /// # Errors
-    /// As [`LeaseHolder::open`].
-    pub async fn open_for_locks(client: &Client, ttl: Duration) -> Result<LeaseHolder, Error> {
-        match LeaseHolder::open_as(client, None, ttl, Duration::ZERO).await? {
+    /// As [`LeaseHolder::open_with_grace`].
+    pub async fn open_for_locks(
+        client: &Client,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<LeaseHolder, Error> {
+        match LeaseHolder::open_as(client, None, ttl, grace).await? {
             Opened::Granted(holder) => Ok(holder),
             Opened::HeldBy(_) => Err(Error::malformed("OpenLockLease", None)),
         }
@@ -135,7 +139,7 @@ impl LeaseHolder {
                 Some((name, instance)) => {
                     caller.masters().open_lease_with_grace(name, instance, ttl, grace).await
                 }
-                None => caller.locks().open_lease(ttl).await.map(OpenedLease::Granted),
+                None => caller.locks().open_lease(ttl, grace).await.map(OpenedLease::Granted),
             };
             let error = match opened {
                 Ok(OpenedLease::HeldBy(holder)) => return Ok(Opened::HeldBy(holder)),

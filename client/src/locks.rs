@@ -33,18 +33,21 @@ pub enum Slots {
     Named(Vec<String>),
 }
 
-/// How a lock is held. Start from `LockOptions::default()`: one slot, 10 s.
+/// How a lock is held. Start from `LockOptions::default()`: one slot, 10 s, no grace.
 #[derive(Debug, Clone)]
 pub struct LockOptions {
     /// How many can hold it.
     pub slots: Slots,
     /// How long the lock stays taken after its holder has died, 500 ms to 24 h.
     pub ttl: Duration,
+    /// How long it stays taken after a node has seen its holder's connection break: 500 ms to `ttl`, or zero for
+    /// the whole ttl. See [`LeaseHolder::open_with_grace`] for the risk.
+    pub grace: Duration,
 }
 
 impl Default for LockOptions {
     fn default() -> LockOptions {
-        LockOptions { slots: Slots::Count(1), ttl: TTL }
+        LockOptions { slots: Slots::Count(1), ttl: TTL, grace: Duration::ZERO }
     }
 }
 
@@ -181,7 +184,9 @@ impl Locks {
         give_up: impl Future<Output = ()>,
         first_lease: &mut Option<u64>,
     ) -> Result<Option<HeldLock>, Error> {
-        let lease = LeaseHolder::open_for_locks(&self.client, options.ttl).await?;
+        let lease = LeaseHolder::open_for_locks(&self.client, options.ttl, options.grace).await?;
+        let mut waiter = Waiter(None);
+        let lease = waiter.0.insert(lease);
         let mut grant = lease.try_acquire(name, &options.slots).await;
         if matches!(grant, Ok(None)) {
             let wanted = Wanted {
@@ -196,13 +201,10 @@ impl Locks {
             };
         }
         if matches!(grant, Ok(None) | Err(Error::Refused { .. })) {
-            // The place in line goes with the lease, so that nobody waits for a caller that has gone.
-            if let Err(error) = lease.close().await {
-                tracing::debug!(%error, "the lease ends when its ttl has passed");
-            }
-            return grant.map(|_| None);
+            waiter.leave().await;
         }
-        Ok(grant?.map(|grant| HeldLock { name: name.to_owned(), grant, lease }))
+        let held = |(grant, lease)| HeldLock { name: name.to_owned(), grant, lease };
+        Ok(grant?.zip(waiter.0.take()).map(held))
     }
 
     /// Returns a lock, or `None` if nobody holds it or waits for it. Linearizable.
@@ -244,13 +246,14 @@ impl Locks {
         Ok(self.client.write(request).await?.released)
     }
 
-    pub(crate) async fn open_lease(&self, ttl: Duration) -> Result<Lease, Error> {
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    pub(crate) async fn open_lease(&self, ttl: Duration, grace: Duration) -> Result<Lease, Error> {
+        let [ttl_ms, grace_ms] =
+            [ttl, grace].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         let request = proto::OpenLockLeaseRequest {
             context: None,
             namespace: self.namespace(),
             ttl_ms,
-            grace_ms: 0,
+            grace_ms,
         };
         let id = self.client.write(request).await?.lease_id;
         Ok(Lease { id, master: 0, ttl: Duration::from_millis(ttl_ms) })
@@ -336,6 +339,34 @@ impl HeldLock {
     /// lost.
     pub async fn release(self) -> Result<(), Error> {
         self.lease.close().await.map(drop)
+    }
+}
+
+/// A lease that has yet to get its lock. Its place in line ends with it, also if it is dropped, so that nobody
+/// waits for a caller that has gone.
+struct Waiter(Option<LeaseHolder>);
+
+impl Waiter {
+    /// Closes the lease.
+    fn leave(&mut self) -> impl Future<Output = ()> + use<> {
+        let lease = self.0.take();
+        async move {
+            if let Some(lease) = lease
+                && let Err(error) = lease.close().await
+            {
+                tracing::debug!(%error, "the lease ends when its ttl has passed");
+            }
+        }
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        if self.0.is_some()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(self.leave());
+        }
     }
 }
 

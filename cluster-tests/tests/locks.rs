@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{BootTime, LockOptions};
+use holdfast_client::{BootTime, Client, ClientConfig, LeaseHolder, LockOptions, Slots};
 use holdfast_cluster_tests::{
     Cluster, Ended, Options, Percentiles, Proxy, bound, holdfast, millis, report, scale,
     serve_until_end, wait_for,
@@ -210,6 +210,55 @@ async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()>
     held.lost().await;
     cluster.start_node(0)?;
     ensure!(waiter.code(LONG).await? == Some(0));
+    cluster.finish().await
+}
+
+// L1: the abandoned lease kept its place, and then the lock, for its whole ttl.
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let (locks, options) =
+        (cluster.client().locks(), LockOptions { ttl: 10 * LONG, ..Default::default() });
+    let held = locks.hold("job", &options).await?;
+    let waiting =
+        async |count| (locks.get("job").await.ok()??.waiting.len() == count).then_some(());
+    tokio::select! {
+        second = locks.hold("job", &options) => bail!("{second:?}"),
+        waits = cluster.wait("it waits", || waiting(1)) => waits?,
+    }
+    cluster.wait("it has left", || waiting(0)).await?;
+    held.release().await?;
+    cluster.finish().await
+}
+
+// L1: the command closed the lease, and so freed its other locks.
+#[tokio::test(flavor = "multi_thread")]
+async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let client = cluster.client();
+    let lease = LeaseHolder::open_for_locks(&client, LONG, Duration::ZERO).await?;
+    for name in ["a", "b"] {
+        lease.acquire(name, &Slots::Count(1)).await?;
+    }
+    cluster.succeed(&["lock", "release", "a"])?;
+    let left = client.locks().list().await?;
+    ensure!(left.iter().map(|lock| &lock.name).eq(["b"]), "{left:?}");
+    cluster.finish().await
+}
+
+// M6
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_with_a_grace_is_free_long_before_its_ttl() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options { hide_endpoints: true, ..Options::default() }).await?;
+    let proxy = Proxy::start(&cluster.endpoint(0)).await?;
+    let client = Client::connect(ClientConfig::new([proxy.address()]));
+    let options = LockOptions { ttl: 10 * LONG, grace: TTL, ..Default::default() };
+    let held = client.locks().hold("job", &options).await?;
+    let is_attached = async || (held.lease().lost_at() <= BootTime::now() + TTL).then_some(());
+    cluster.wait("a node watches its connection", is_attached).await?;
+    proxy.cut().await?;
+    let next = cluster.client().locks().try_hold("job", &options, LONG).await?;
+    ensure!(next.is_some() && !held.is_live());
     cluster.finish().await
 }
 

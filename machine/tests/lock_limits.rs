@@ -97,3 +97,17 @@ fn a_waiter_keeps_its_turn_under_a_new_lease() {
     assert_eq!(waiting, [first, again, lost, once_more, last, future]);
     assert_eq!(cluster.state.audit(), Ok(Vec::new()));
 }
+
+/// A waiter that held too many locks when its turn came left the queue without a word, and waited without end.
+#[test]
+fn places_count_as_locks_of_a_lease() {
+    let mut cluster = Cluster::new();
+    let (holder, lease) = (cluster.lease(), cluster.lease());
+    assert_eq!(cluster.acquire(holder, "taken", Slots::Count(1)), Ok(true));
+    assert_eq!(cluster.acquire(lease, "taken", Slots::Count(1)), Ok(false));
+    for nth in 1..=LOCKS_PER_LEASE_MAX {
+        let granted = cluster.acquire(lease, &nth.to_string(), Slots::Count(1));
+        assert_eq!(granted.is_ok(), nth < LOCKS_PER_LEASE_MAX, "{nth}: {granted:?}");
+    }
+    assert_eq!(cluster.acquire(lease, "taken", Slots::Count(1)), Ok(false), "it may ask again");
+}

@@ -58,13 +58,13 @@ def awaitable(
     return method
 
 
-async def _or_undone(future: Future[T], undo: Callable[[T], object]) -> T:
-    """The result of an operation. If this is cancelled when there is one already, it is undone."""
+async def _or_undone(operation: Coroutine[Any, Any, T], undo: Callable[[T], object]) -> T:
+    """The result of an operation, which is undone if this is cancelled."""
+    future = task.start(operation, undo)
     try:
         return await asyncio.wrap_future(future)
     except asyncio.CancelledError:
-        if future.done() and not future.cancelled() and future.exception() is None:
-            undo(future.result())
+        task.abandon(future, undo)
         raise
 
 
@@ -192,7 +192,7 @@ class LeaseHolder(LeaseFacade):
 
     async def await_claim(self, changesource_id: int) -> Fence:
         """See ``holdfast.lease.LeaseHolder.await_claim``."""
-        claiming = task.start(self._core.await_claim(changesource_id))
+        claiming = self._core.await_claim(changesource_id)
         return await _or_undone(claiming, lambda _: self._core.leave_line(changesource_id))
 
     async def lost(self) -> Loss:
@@ -247,11 +247,17 @@ class Locks(Facade[locks.Locks]):
     release = awaitable(locks.Locks.release)
 
     async def hold(
-        self, name: str, *, slots: locks.Slots = 1, ttl: float = 10.0, wait: float | None = None
+        self,
+        name: str,
+        *,
+        slots: locks.Slots = 1,
+        ttl: float = 10.0,
+        grace: float = 0.0,
+        wait: float | None = None,
     ) -> HeldLock:
         """See ``holdfast.locks.Locks.hold``."""
-        holding = self._core.hold(name, slots=slots, ttl=ttl, wait=wait)
-        return HeldLock(await _or_undone(task.start(holding), locks.HeldLock.give_up))
+        holding = self._core.hold(name, slots=slots, ttl=ttl, grace=grace, wait=wait)
+        return HeldLock(await _or_undone(holding, locks.HeldLock.give_up))
 
 
 class Watch(WatchFacade):
@@ -316,9 +322,7 @@ class Client(ClientFacade):
         """
         opening = lease.LeaseHolder.open(self.context, name, instance, ttl, grace)
         # Nobody would end one that nobody has.
-        return LeaseHolder(
-            await _or_undone(task.start(opening), lambda held: held.life.end(lease.Loss.CLOSED))
-        )
+        return LeaseHolder(await _or_undone(opening, lambda held: held.life.end(lease.Loss.CLOSED)))
 
     async def watch(self, *filters: WatchFilter, from_revision: int | None = None) -> Watch:
         """Watches the changes that match any of the filters, or all changes of the namespace.

@@ -47,6 +47,16 @@ def result_of(future: Future[T]) -> T:
         future.cancel()
 
 
+def _or_undone(operation: Coroutine[Any, Any, T], undo: Callable[[T], object]) -> T:
+    """The result of an operation, which is undone if this thread is interrupted."""
+    future = task.start(operation, undo)
+    try:
+        return future.result()
+    except BaseException:
+        task.abandon(future, undo)
+        raise
+
+
 def blocking(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Facade[Any], P], T]:
@@ -190,10 +200,14 @@ class LeaseHolder(LeaseFacade):
     """
 
     claim = blocking(lease.LeaseHolder.claim)
-    await_claim = blocking(lease.LeaseHolder.await_claim)
     release = blocking(lease.LeaseHolder.release)
     set_fenced = blocking(lease.LeaseHolder.set_fenced)
     close = blocking(lease.LeaseHolder.close)
+
+    def await_claim(self, changesource_id: int) -> Fence:
+        """See ``holdfast.lease.LeaseHolder.await_claim``."""
+        claiming = self._core.await_claim(changesource_id)
+        return _or_undone(claiming, lambda _: self._core.leave_line(changesource_id))
 
     def wait_lost(self, seconds: float | None = None) -> Loss | None:
         """Waits until the lease is lost and returns why, or None after ``seconds``."""
@@ -245,11 +259,17 @@ class Locks(Facade[locks.Locks]):
     release = blocking(locks.Locks.release)
 
     def hold(
-        self, name: str, *, slots: locks.Slots = 1, ttl: float = 10.0, wait: float | None = None
+        self,
+        name: str,
+        *,
+        slots: locks.Slots = 1,
+        ttl: float = 10.0,
+        grace: float = 0.0,
+        wait: float | None = None,
     ) -> HeldLock:
         """See ``holdfast.locks.Locks.hold``."""
-        holding = self._core.hold(name, slots=slots, ttl=ttl, wait=wait)
-        return HeldLock(result_of(task.start(holding)))
+        holding = self._core.hold(name, slots=slots, ttl=ttl, grace=grace, wait=wait)
+        return HeldLock(_or_undone(holding, locks.HeldLock.give_up))
 
 
 class Watch(WatchFacade):
@@ -326,7 +346,7 @@ class Client(ClientFacade):
             OutcomeUnknown: a lease may have been granted; it then expires.
         """
         opening = lease.LeaseHolder.open(self.context, name, instance, ttl, grace)
-        return LeaseHolder(result_of(task.start(opening)))
+        return LeaseHolder(_or_undone(opening, lambda held: held.life.end(lease.Loss.CLOSED)))
 
     def watch(self, *filters: WatchFilter, from_revision: int | None = None) -> Watch:
         """Watches the changes that match any of the filters, or all changes of the namespace.

@@ -96,7 +96,13 @@ class Locks:
         self._context = context
 
     async def hold(
-        self, name: str, *, slots: Slots = 1, ttl: float = 10.0, wait: float | None = None
+        self,
+        name: str,
+        *,
+        slots: Slots = 1,
+        ttl: float = 10.0,
+        grace: float = 0.0,
+        wait: float | None = None,
     ) -> HeldLock:
         """Waits until the lock is free, first come, first served, and holds it.
 
@@ -105,6 +111,8 @@ class Locks:
             slots: how many can hold it at a time, up to 1,024, or a name for each slot. All who use
                 the lock must give the same.
             ttl: how long the lock stays taken after its holder has died, in seconds.
+            grace: how long it stays taken after a node has seen its holder's connection break;
+                0.0 is the whole ttl. A holder that reaches no leader for so long loses the lock.
             wait: how long to wait, in seconds; 0.0 does not wait, None waits as long as it takes.
 
         Raises:
@@ -117,7 +125,9 @@ class Locks:
 
         async def open_lease(context: Context) -> Lease:
             ttl_ms = round(ttl * 1000)
-            request = locks_pb2.OpenLockLeaseRequest(namespace=context.namespace, ttl_ms=ttl_ms)
+            request = locks_pb2.OpenLockLeaseRequest(
+                namespace=context.namespace, ttl_ms=ttl_ms, grace_ms=round(grace * 1000)
+            )
             opened = await context.write(calls.OPEN_LOCK_LEASE, request)
             return Lease(opened.lease_id, 0, ttl_ms / 1000)
 
@@ -125,7 +135,7 @@ class Locks:
         has_lost_a_lease, first = False, 0
         while True:
             try:
-                lease = await LeaseHolder.open_with(self._context, open_lease, ttl)
+                lease = await LeaseHolder.open_with(self._context, open_lease, ttl, grace)
                 earlier, first = first, first or lease.lease.id
                 return await self._hold_under(lease, earlier, name, slots, until)
             except (LeaseLost, NotApplied, OutcomeUnknown) as error:

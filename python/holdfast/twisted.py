@@ -72,6 +72,11 @@ def deferred_of(future: Future[T], undo: Callable[[T], object] | None = None) ->
     return deferred
 
 
+def _or_undone(operation: Coroutine[Any, Any, T], undo: Callable[[T], object]) -> Deferred[T]:
+    """The result of an operation, which is undone if the Deferred is cancelled."""
+    return deferred_of(task.start(operation, undo), undo)
+
+
 def deferred(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Facade[Any], P], Deferred[T]]:
@@ -196,8 +201,8 @@ class LeaseHolder(LeaseFacade):
 
     def await_claim(self, changesource_id: int) -> Deferred[Fence]:
         """See ``holdfast.lease.LeaseHolder.await_claim``."""
-        claiming = task.start(self._core.await_claim(changesource_id))
-        return deferred_of(claiming, lambda _: self._core.leave_line(changesource_id))
+        claiming = self._core.await_claim(changesource_id)
+        return _or_undone(claiming, lambda _: self._core.leave_line(changesource_id))
 
     def lost(self) -> Deferred[Loss | None]:
         """Fires with the reason when the lease is lost."""
@@ -228,11 +233,17 @@ class Locks(Facade[locks.Locks]):
     release = deferred(locks.Locks.release)
 
     def hold(
-        self, name: str, *, slots: locks.Slots = 1, ttl: float = 10.0, wait: float | None = None
+        self,
+        name: str,
+        *,
+        slots: locks.Slots = 1,
+        ttl: float = 10.0,
+        grace: float = 0.0,
+        wait: float | None = None,
     ) -> Deferred[HeldLock]:
         """See ``holdfast.locks.Locks.hold``."""
-        holding = self._core.hold(name, slots=slots, ttl=ttl, wait=wait)
-        held = deferred_of(task.start(holding), locks.HeldLock.give_up)
+        holding = self._core.hold(name, slots=slots, ttl=ttl, grace=grace, wait=wait)
+        held = _or_undone(holding, locks.HeldLock.give_up)
         return held.addCallback(HeldLock)
 
 
@@ -286,7 +297,7 @@ class Client(ClientFacade):
         """
         opening = lease.LeaseHolder.open(self.context, name, instance, ttl, grace)
         # Nobody would end one that nobody has.
-        held = deferred_of(task.start(opening), lambda held: held.life.end(lease.Loss.CLOSED))
+        held = _or_undone(opening, lambda held: held.life.end(lease.Loss.CLOSED))
         return held.addCallback(LeaseHolder)
 
     def watch(self, *filters: WatchFilter, from_revision: int | None = None) -> Deferred[Watch]:

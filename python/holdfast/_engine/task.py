@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from holdfast._engine import loop
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Generator
+    from collections.abc import Callable, Coroutine, Generator
 
     from holdfast._engine.loop import Timer
 
@@ -44,9 +44,14 @@ class wait(Generic[T]):  # noqa: N801 - reads as a verb
         return self._future.result()
 
 
-def start(coroutine: Coroutine[Future[Any], None, T]) -> Future[T]:
-    """Runs a coroutine, here until it first has to wait; its result as a future."""
-    task = _Task(coroutine)
+def start(
+    coroutine: Coroutine[Future[Any], None, T], undo: Callable[[T], object] | None = None
+) -> Future[T]:
+    """Runs a coroutine, here until it first has to wait; its result as a future.
+
+    ``undo`` gets a result that comes after the future was cancelled.
+    """
+    task = _Task(coroutine, undo)
     task.step()
     if not task.future.done():
         task.future.add_done_callback(task.note_done)
@@ -64,6 +69,12 @@ def spawn(coroutine: Coroutine[Future[Any], None, T]) -> Future[T]:
 
     future.add_done_callback(note)
     return future
+
+
+def abandon(future: Future[T], undo: Callable[[T], object]) -> None:
+    """Cancels a future, or undoes its result if it has one."""
+    if not future.cancel() and future.exception() is None:
+        undo(future.result())
 
 
 def settle(future: Future[T], result: T) -> None:
@@ -248,10 +259,13 @@ class _Task(Generic[T]):
     Only one thread steps it at a time: whoever completes what it awaits, which is told once.
     """
 
-    __slots__ = ("_awaited", "_coroutine", "_is_cancelled", "_lock", "future")
+    __slots__ = ("_awaited", "_coroutine", "_is_cancelled", "_lock", "_undo", "future")
 
-    def __init__(self, coroutine: Coroutine[Future[Any], None, T]) -> None:
+    def __init__(
+        self, coroutine: Coroutine[Future[Any], None, T], undo: Callable[[T], object] | None
+    ) -> None:
         self._coroutine = coroutine
+        self._undo = undo
         # Held for a few moves, never while the coroutine runs.
         self._lock = threading.Lock()
         self._awaited: Future[Any] | None = None
@@ -271,6 +285,8 @@ class _Task(Generic[T]):
                     awaited = self._coroutine.send(None)
             except StopIteration as end:
                 settle(self.future, end.value)
+                if self._undo is not None and self.future.cancelled():
+                    self._undo(end.value)
                 return
             except CancelledError:
                 self.future.cancel()

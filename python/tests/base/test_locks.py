@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import pty
+import signal
+import subprocess
 import threading
 import time
+from concurrent.futures import Future
+from pathlib import Path
 
 import pytest
 
 from holdfast import LeaseLost, LockTaken, Refused, StaleFence, aio
+from holdfast._engine import task
 from holdfast.changesources import LockFence
 from holdfast.lease import Loss
 from holdfast.stm import Store
 from holdfast.watch import LockChanged, LockFilter
-from tests.support.cluster import wait_until
+from tests.support.cluster import binary, wait_until
 from tests.support.proxy import Flow
 from tests.support.scale import bound
 
@@ -134,3 +140,55 @@ def test_cancelled_wait_leaves_the_line(cluster, namespace):
                 assert lock.is_live
 
     asyncio.run(asyncio.wait_for(main(), 60))
+
+
+def test_lock_with_a_grace_is_free_long_before_its_ttl(hidden_cluster, namespace):
+    with hidden_cluster.client(namespace=namespace) as client:
+        lock = client.locks.hold("job", ttl=600.0, grace=1.0)
+        wait_until(lambda: lock._core.lease.life.remaining() <= 1.0, "a node watches it")
+        for proxy in hidden_cluster.proxies:
+            proxy.down = Flow.HOLD
+            proxy.up = Flow.HOLD
+            proxy.cut()
+        other = hidden_cluster.direct_client(namespace=namespace)
+        with other, other.locks.hold("job", wait=60.0):
+            assert not lock.is_live
+        hidden_cluster.mend()
+
+
+def test_result_that_comes_after_the_cancel_is_undone():
+    granted, undone = Future(), []
+
+    async def hold():
+        await task.wait(granted)
+        holding.cancel()
+        return "lock"
+
+    holding = task.start(hold(), undone.append)
+    granted.set_result(None)
+    assert undone == ["lock"]
+
+
+# L3: at a terminal, `kill -INT` never reached the command, and Ctrl-C left its children running.
+@pytest.mark.parametrize("is_typed", [False, True])
+def test_interrupt_at_a_terminal_ends_the_command_and_its_children(cluster, namespace, is_typed):
+    script = "trap 'sleep 0.2; exit 3' INT; trap '' HUP; sleep 600 & echo $!; wait"
+    command = [binary(), "lock", "job", "--endpoints", cluster.text, "--namespace", namespace]
+    keyboard, terminal = pty.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal, "rb") as stdin:
+        holder = subprocess.Popen(
+            ["setsid", "--ctty", "env", "--default-signal=INT", *command, "--", "sh", "-c", script],
+            stdin=stdin,
+            stdout=subprocess.PIPE,
+        )
+        with holder:
+            try:
+                child = int(holder.stdout.readline())
+                if is_typed:
+                    keys.write(b"\x03")
+                else:
+                    holder.send_signal(signal.SIGINT)
+                assert holder.wait(30) == 3
+            finally:
+                holder.kill()
+    assert not Path(f"/proc/{child}").exists()

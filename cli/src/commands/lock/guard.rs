@@ -87,6 +87,7 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
                         is_interrupted = true;
                     }
                 }
+                Some(("typed", _)) => is_interrupted = true,
                 Some(_) | None => {}
             },
             _ = children.recv() => {}

@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd as _;
 use std::pin::pin;
 use std::time::Duration;
 
-use holdfast_client::{HeldLock, LockOptions, Slots};
+use holdfast_client::{Error, HeldLock, LockOptions, Locks, Slots};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, getpgrp};
 use tokio::sync::Notify;
@@ -44,15 +44,15 @@ pub(super) async fn run(connection: &Connection, args: &LockArgs, output: Output
         true => Slots::Count(args.slots),
         false => Slots::Named(args.slot_names.clone()),
     };
-    let options = LockOptions { slots, ttl: args.ttl };
+    let options = LockOptions { slots, ttl: args.ttl, ..LockOptions::default() };
     let mut signals = Signals::catch().map_err(processes::failure)?;
     let (locks, interrupted) = (connection.client.locks(), Notify::new());
     let until = args.wait.and_then(|wait| Instant::now().checked_add(wait));
     let mut holding =
-        pin!(locks.hold_unless(name, &options, wait(name, until, &interrupted, output)));
+        pin!(hold(&locks, name, &options, || wait(name, until, &interrupted, output)));
     let held = tokio::select! {
         biased;
-        signal = signals.next() => {
+        (signal, _) = signals.next() => {
             interrupted.notify_one();
             let leaving = async { holding.await.ok()??.release().await.ok() };
             // Otherwise the place in the queue goes when its ttl has passed.
@@ -63,7 +63,7 @@ pub(super) async fn run(connection: &Connection, args: &LockArgs, output: Output
     };
     let endpoints = endpoints::resolve(&args.call.cluster)?.join(",");
     let mut ended = run_command(&held, args, &endpoints, &mut signals).await;
-    if matches!(ended, Ok(Ended::GuardKilled) | Err(_)) {
+    if !matches!(ended, Ok(Ended::With(_))) {
         processes::kill_descendants().await.map_err(processes::failure)?;
     }
     if held.is_live()
@@ -85,6 +85,26 @@ pub(super) async fn run(connection: &Connection, args: &LockArgs, output: Output
                 .help("the command was killed, too; run it again"))
         }
     }
+}
+
+/// Holds the lock with enough time left to start the command, unless `give_up` completes before.
+async fn hold(
+    locks: &Locks,
+    name: &str,
+    options: &LockOptions,
+    give_up: impl AsyncFn(),
+) -> Result<Option<HeldLock>, Error> {
+    let notice = options.ttl / NOTICE_PART;
+    while let Some(held) = locks.hold_unless(name, options, give_up()).await? {
+        // After an outage the grant can arrive before the renewal that is overdue.
+        while held.is_live() {
+            if Phase::now(held.lease().lost_at().since_boot(), notice * 2) == Phase::Run {
+                return Ok(Some(held));
+            }
+            sleep(TICK).await;
+        }
+    }
+    Ok(None)
 }
 
 /// Waits until that time, if there is one, or until it is interrupted.
@@ -113,13 +133,6 @@ async fn run_command(
     signals: &mut Signals,
 ) -> io::Result<Ended> {
     let notice = args.ttl / NOTICE_PART;
-    // After an outage the grant can arrive before the renewal that is overdue.
-    while Phase::now(held.lease().lost_at().since_boot(), notice * 2) != Phase::Run {
-        if !held.is_live() {
-            return Ok(Ended::Lost);
-        }
-        sleep(TICK).await;
-    }
     processes::adopt_orphans()?;
     let (news, mut guard_hears) = io::pipe()?;
     // The guard inherits this end, and no process the other one.
@@ -149,11 +162,10 @@ async fn run_command(
     loop {
         let status = tokio::select! {
             status = guard.wait() => Some(status?),
-            signal = signals.next() => {
+            (signal, is_typed) = signals.next() => {
                 // A terminal sends Ctrl-C to the command, too.
-                if signal != Signal::INT || !processes::is_in_foreground() {
-                    tell(format!("signal {}\n", signal.as_raw()));
-                }
+                let news = if is_typed { "typed" } else { "signal" };
+                tell(format!("{news} {}\n", signal.as_raw()));
                 None
             }
             () = sleep(TICK) => None,

@@ -4,6 +4,8 @@ pub(crate) mod guard;
 mod holder;
 mod processes;
 
+use std::collections::BTreeSet;
+
 use holdfast_client::{Lock, LockHolder, Slots};
 use serde_json::{Value, json};
 
@@ -66,7 +68,7 @@ async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<Ex
     Ok(Exit::Done)
 }
 
-/// Ends the leases of the holders, so that they learn of it.
+/// Ends the leases of the holders, so that they learn of it. A lease that is used for more stays.
 async fn release(
     connection: &Connection,
     name: &str,
@@ -76,13 +78,18 @@ async fn release(
     let lock = find(connection, name).await?;
     let masters = connection.client.masters();
     let of_masters = connection.call(masters.list()).await?;
+    let locks = connection.call(connection.client.locks().list()).await?;
+    let others = locks.iter().filter(|other| other.name != name);
+    let needed: BTreeSet<u64> = others
+        .flat_map(|other| other.holders.iter().map(|it| it.lease).chain(other.waiting.clone()))
+        .chain(of_masters.iter().filter_map(|master| master.lease))
+        .collect();
     let mut released = 0;
     for LockHolder { grant, lease, .. } in &lock.holders {
         if fence.is_some_and(|fence| fence != grant.token) {
             continue;
         }
-        // A master keeps its lease, and what else it has under it.
-        let is_done = match of_masters.iter().any(|master| master.lease == Some(*lease)) {
+        let is_done = match needed.contains(lease) {
             true => connection.client.locks().release(name, grant.token).await,
             false => masters.close_lease(*lease).await.map(|_| true),
         };

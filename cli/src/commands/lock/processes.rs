@@ -9,6 +9,8 @@ use std::{fs, io};
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
 
 use crate::codes::Code;
@@ -18,7 +20,11 @@ use crate::errors::Failure;
 const KILL_EVERY: Duration = Duration::from_millis(5);
 
 /// The signals that ask a process to end.
-pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
+pub(super) struct Signals {
+    streams: Vec<(Signal, unix::Signal)>,
+    /// Who has sent them, which tokio does not tell.
+    senders: SignalsInfo<WithRawSiginfo>,
+}
 
 impl Signals {
     /// Catches them from now on. An ignored signal (as under `nohup`) stays ignored, for the command too.
@@ -28,20 +34,26 @@ impl Signals {
         let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
         let caught = [Signal::TERM, Signal::INT, Signal::HUP]
             .into_iter()
-            .filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0)
-            .map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
-        caught.collect::<io::Result<_>>().map(Signals)
+            .filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0);
+        // First, because handlers run in the order of their registration.
+        let senders = SignalsInfo::new(caught.clone().map(Signal::as_raw))?;
+        let streams =
+            caught.map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
+        Ok(Signals { streams: streams.collect::<io::Result<_>>()?, senders })
     }
 
-    pub(super) async fn next(&mut self) -> Signal {
-        std::future::poll_fn(|context| {
-            let mut caught = self.0.iter_mut();
-            let first = caught.find_map(|(signal, stream)| {
+    /// The next signal, and whether it is a Ctrl-C that was typed at a terminal.
+    pub(super) async fn next(&mut self) -> (Signal, bool) {
+        let signal = std::future::poll_fn(|context| {
+            let first = self.streams.iter_mut().find_map(|(signal, stream)| {
                 stream.poll_recv(context).is_ready().then_some(*signal)
             });
             first.map_or(Poll::Pending, Poll::Ready)
         })
-        .await
+        .await;
+        // The codes of the kernel are positive, those of processes are not (sigaction(2)).
+        let last = self.senders.pending().filter(|info| info.si_signo == signal.as_raw()).last();
+        (signal, signal == Signal::INT && last.is_some_and(|info| info.si_code > 0))
     }
 }
 
@@ -106,7 +118,7 @@ pub(super) fn send_to_descendants(signal: Signal) -> io::Result<()> {
     for entry in fs::read_dir("/proc")?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if let Ok(pid) = name.parse()
-            && let Some([parent, ..]) = stat(&name)
+            && let Some(parent) = parent_of(&name)
         {
             children.entry(parent).or_default().push(pid);
         }
@@ -120,16 +132,10 @@ pub(super) fn send_to_descendants(signal: Signal) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a terminal sends its signals to the group of this process.
-pub(super) fn is_in_foreground() -> bool {
-    stat("self").is_some_and(|[_, group, _, _, foreground]| group == foreground)
-}
-
-/// Parent, group, session, terminal and foreground group of a process; `None` if it has ended.
-fn stat(pid: &str) -> Option<[i32; 5]> {
-    // They follow the state, behind a name in brackets that may hold any bytes (proc_pid_stat(5)).
+/// The parent of a process; `None` if it has ended.
+fn parent_of(pid: &str) -> Option<i32> {
+    // It follows the state, behind a name in brackets that may hold any bytes (proc_pid_stat(5)).
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let behind = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-    let numbers = behind.split_ascii_whitespace().skip(1).take(5).flat_map(str::parse);
-    numbers.collect::<Vec<i32>>().try_into().ok()
+    behind.split_ascii_whitespace().nth(1)?.parse().ok()
 }

@@ -35,7 +35,7 @@ use crate::ground::table::{self, Described, Table, Txn, Value, View};
 pub const SLOTS_MAX: u64 = 1024;
 /// Most bytes of the names of a lock's slots (8 KiB), which are compared with each request for it.
 pub const SLOTS_BYTES_MAX: u64 = 8 << 10;
-/// Most locks that one lease holds: they all go in one step when it ends.
+/// Most locks that one lease holds or waits for: they all go in one step when it ends.
 pub const LOCKS_PER_LEASE_MAX: u64 = 1024;
 
 /// Locks by namespace and name.
@@ -242,7 +242,7 @@ impl Operation for Command {
 
     fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
         Ok(match self {
-            Command::Acquire { name, lease, .. } if !HELD.contains(view, (*lease, name)) => {
+            Command::Acquire { name, lease, .. } if is_new(view, *lease, name) => {
                 table::of_rows(4, 3 * self.text_bytes())
             }
             // Any number can be opened, unlike leases of masters. The secret that they have takes a row's room.
@@ -317,11 +317,18 @@ fn acquire(
         let Grant { token, .. } = granted(txn.view(), namespace, name, slot)?;
         return Ok(Reply::Granted { token, slot });
     }
+    // Places count, so that no waiter is refused when its turn comes.
+    let actual =
+        HELD.keys(txn.view(), lease).count() + QUEUES.tickets.keys(txn.view(), lease).count();
+    let (actual, allowed) = (actual as u64, LOCKS_PER_LEASE_MAX);
+    if actual >= allowed && is_new(txn.view(), lease, name) {
+        return Err(Refusal::TooManyLocks { lease, actual, allowed }.into());
+    }
     let count = lock.slots.count();
     #[cfg(feature = "plant")]
     let count = count + u64::from(plant::is(Plant::OneSlotMore));
     if lock.held < count {
-        return grant(txn, (namespace, name), lock, lease);
+        return Ok(grant(txn, (namespace, name), lock, lease)?);
     }
     match waits_since {
         Some(since) => {
@@ -331,17 +338,18 @@ fn acquire(
     }
 }
 
+/// Whether a lease neither holds a lock nor waits for it.
+fn is_new(view: View<'_>, lease: u64, name: &String) -> bool {
+    !HELD.contains(view, (lease, name)) && !QUEUES.tickets.contains(view, (lease, name))
+}
+
 /// Gives the first free slot to a lease.
 fn grant(
     txn: &mut Txn<'_>,
     (namespace, name): (&str, &String),
     lock: Lock,
     lease: u64,
-) -> Result<Reply, Stop> {
-    let (actual, allowed) = (HELD.keys(txn.view(), lease).count() as u64, LOCKS_PER_LEASE_MAX);
-    if actual >= allowed {
-        return Err(Refusal::TooManyLocks { lease, actual, allowed }.into());
-    }
+) -> Result<Reply, Fault> {
     let mut slot = 0;
     for key in GRANTS.keys(txn.view(), (namespace, name)) {
         if key?.2 != slot {
@@ -372,14 +380,11 @@ pub(crate) fn serve_freed(txn: &mut Txn<'_>) -> Result<usize, Fault> {
 /// Gives a free slot to the first live lease in the queue.
 fn serve(txn: &mut Txn<'_>, namespace: &str, name: &String) -> Result<(), Fault> {
     let is_free = |lock: &Lock| lock.held < lock.slots.count();
-    while let Some(lock) = LOCKS.get(txn.view(), (namespace, name))?.filter(is_free) {
-        let Some(lease) = QUEUES.take_first(txn, namespace, name)? else { break };
-        match grant(txn, (namespace, name), lock, lease) {
-            // The next one gets a step, and so a token, of its own.
-            Ok(_) => break,
-            Err(Stop::Refused(_)) => {}
-            Err(Stop::Fault(fault)) => return Err(fault),
-        }
+    // One grant only: the next one needs another step, for another token.
+    if let Some(lock) = LOCKS.get(txn.view(), (namespace, name))?.filter(is_free)
+        && let Some(lease) = QUEUES.take_first(txn, namespace, name)?
+    {
+        grant(txn, (namespace, name), lock, lease)?;
     }
     QUEUES.note_served(txn, namespace, name);
     settle(txn, namespace, name)
