@@ -8,13 +8,16 @@
 use std::env;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_node::config::{Config, LogFormat, Start};
 use holdfast_node::{Access, Protection, ServeError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 
 use crate::addresses;
 use crate::args::ServeArgs;
@@ -32,6 +35,9 @@ const LOG_DEFAULT: &str = "warn,openraft=error,holdfast=info";
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
 /// With fewer file descriptors a site of a few hundred clients comes near the limit of connections.
 const DESCRIPTORS_FEW: u64 = 2048;
+
+/// Set by the first SIGTERM or SIGINT.
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
 /// Runs a node until it is told to stop.
 pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
@@ -191,12 +197,21 @@ fn start_log(format: LogFormat) -> Outcome<()> {
             .help(format!("write levels by crate, such as {LOG_DEFAULT}"))
     })?;
     let colours = std::io::stderr().is_terminal() && env::var_os("NO_COLOR").is_none();
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let writer = std::io::stderr.with_filter(|event| !is_part_of_stopping(event));
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
     match format {
         LogFormat::Text => log.with_ansi(colours).with_target(false).init(),
         LogFormat::Json => log.json().flatten_event(true).with_current_span(false).init(),
     }
     Ok(())
+}
+
+/// openraft reports an error for each append that arrives after it has stopped. The node itself logs failures of
+/// its disk.
+fn is_part_of_stopping(event: &Metadata<'_>) -> bool {
+    IS_STOPPING.load(Ordering::Relaxed)
+        && *event.level() == Level::ERROR
+        && event.target().starts_with("openraft")
 }
 
 /// Ends with the first SIGTERM or SIGINT; the second one ends the process.
@@ -214,6 +229,7 @@ fn stop_signal() -> Outcome<impl Future<Output = ()>> {
                 _ = terminate.recv() => Exit::Terminated,
                 _ = interrupt.recv() => Exit::Interrupted,
             };
+            IS_STOPPING.store(true, Ordering::Relaxed);
             match stop.take() {
                 // The receiver is gone only when the node has stopped by itself.
                 Some(stop) => drop(stop.send(())),

@@ -59,6 +59,7 @@ async fn reads_go_on_while_the_leader_stops() -> anyhow::Result<()> {
         cluster.term(leader)?;
         let status = cluster.wait_end(leader, bound(STOP_MAX)).await?;
         ensure!(status.success(), "n{} ended with {status}", leader + 1);
+        ensure!(!cluster.log(leader)?.contains("raft stopped"), "an orderly stop logs errors");
         sleep(millis(200)).await;
         stop.send_replace(true);
         for (at_leader, reading) in readers {
