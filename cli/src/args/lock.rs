@@ -77,7 +77,7 @@ pub(crate) struct GuardArgs {
     /// How long before that the command is told to end, in milliseconds.
     #[arg(long)]
     pub(crate) notice_ms: u64,
-    /// The process group of the command.
+    /// The process group of the command; 0 for a new one.
     #[arg(long)]
     pub(crate) group: i32,
     /// The file descriptor that news come through.

@@ -192,3 +192,13 @@ def test_interrupt_at_a_terminal_ends_the_command_and_its_children(cluster, name
             finally:
                 holder.kill()
     assert not Path(f"/proc/{child}").exists()
+
+
+# Without a terminal, the end of the command sent SIGHUP to its caller's stopped processes.
+def test_end_of_the_command_does_not_hang_up_on_its_caller(cluster, namespace):
+    script = """sleep 600 >&- & kill -STOP $!
+    "$@" -- true; read -r _ _ state _ </proc/$!/stat; kill -KILL $!; echo "$state"
+    """
+    command = [binary(), "lock", "job", "--endpoints", cluster.text, "--namespace", namespace]
+    said = subprocess.check_output(["sh", "-c", script, "sh", *command], start_new_session=True)
+    assert said == b"T\n"

@@ -7,8 +7,8 @@
 //! Invariants:
 //! - Time is read from CLOCK_BOOTTIME. A command whose time is up is not started.
 //! - The guard writes nothing while the command runs: a full or closed pipe would stop it.
-//! - The guard has its own process group, out of reach of the terminal's signals. The command is in that of
-//!   the holder, so that a terminal treats it as any other command.
+//! - The guard has its own process group, out of reach of the terminal's signals. At a terminal, the command
+//!   is in that of the holder, so that it is treated as any other command.
 //! - If the guard is killed, the kernel kills the command, and the holder its descendants.
 //!
 //! After a freeze of the whole machine, the command may run for a moment. Only fences protect against that.

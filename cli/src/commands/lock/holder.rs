@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_client::{Error, HeldLock, LockOptions, Locks, Slots};
 use rustix::io::{FdFlags, fcntl_setfd};
-use rustix::process::{Pid, Signal, getpgrp};
+use rustix::process::{Pid, Signal};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -143,7 +143,7 @@ async fn run_command(
     let mut guard = tokio::process::Command::from(processes::this_program())
         .args(["__guard", "--until", &until.as_nanos().to_string()])
         .args(["--notice-ms", &notice.as_millis().to_string()])
-        .args(["--group", &getpgrp().as_raw_nonzero().to_string()])
+        .args(["--group", &processes::group_for_command().to_string()])
         .args(["--news", &news.as_raw_fd().to_string(), "--"])
         .args(&args.command)
         // The fence is valid in this namespace of this cluster only.

@@ -8,7 +8,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpgrp, getpid, kill_process, set_child_subreaper, wait,
+};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
@@ -68,6 +70,14 @@ pub(super) fn this_program() -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("holdfast");
     command
+}
+
+/// The process group for the command: that of this process if it has a terminal, otherwise 0 for a new one.
+///
+/// Under cron or a service manager, this group is orphaned. The guard's child would end that for as long as it
+/// runs, and at its exit the kernel hangs up on a newly orphaned group that has a stopped member (_exit(2)).
+pub(super) fn group_for_command() -> i32 {
+    if fs::File::open("/dev/tty").is_ok() { getpgrp().as_raw_nonzero().get() } else { 0 }
 }
 
 /// Makes descendants whose parent ends children of this process, so that they are still found.
