@@ -5,7 +5,10 @@ mod support;
 use holdfast_machine::limits::CREDENTIALS_MAX;
 use holdfast_machine::owners::Owned;
 use holdfast_machine::trust::{self, Authority, Command as Trust, Credential, Denial, Role};
-use holdfast_machine::{Admission, Command, Origin, Reply, Request, Succession, objects, sessions};
+use holdfast_machine::{
+    Admission, Command, Entry, LogPosition, Origin, Payload, Reply, Request, Succession, objects,
+    sessions,
+};
 use support::{Cluster, NAMESPACE};
 
 fn hash(number: u64) -> trust::SecretHash {
@@ -119,4 +122,21 @@ fn owners_are_inherited_and_end_with_what_they_own() {
         [Ok(None), Ok(None)]
     );
     assert_eq!(later.audit(), Ok(Vec::new()));
+}
+
+/// An idle leader did not advance the cluster clock, so each new leader gave a line its whole time again.
+#[test]
+fn the_clock_runs_until_the_last_invitation_expires() {
+    let mut cluster = secured();
+    for (number, ttl_ms) in [(1, 3_600_000), (2, 1_000)] {
+        assert_eq!(run(&mut cluster, Trust::Invite { hash: hash(number), ttl_ms }), Ok(()));
+    }
+    let mut tick = |clock_ms| {
+        let index = cluster.state.header().applied.expect("it has entries").index + 1;
+        let entry = Entry { clock_ms, wall_ms: 0, requests: Vec::new() };
+        cluster.state.apply(LogPosition { term: 1, index }, Payload::Batch(&entry)).unwrap();
+        (cluster.state.next_deadline_ms(), cluster.state.has_lease())
+    };
+    assert_eq!(tick(3_599_999), (Some(3_600_000), true));
+    assert_eq!(tick(3_600_000), (None, false));
 }

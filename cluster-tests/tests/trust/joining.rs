@@ -154,16 +154,3 @@ async fn no_secret_is_in_logs_process_lists_errors_or_settings() -> anyhow::Resu
     ensure!(!secrets.iter().any(|secret| said.contains(secret)), "a secret is in: {said}");
     cluster.finish().await
 }
-
-// An idle leader did not advance the cluster clock, so each new leader gave a line its whole time again.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_line_stays_expired_when_an_idle_cluster_restarts() -> anyhow::Result<()> {
-    let cluster = secured(1).await?;
-    let line = cluster.invite(&["--ttl", "3s"])?;
-    // The line's time, and the second that a new leader may forget.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    cluster.kill(0);
-    cluster.start_node(0)?;
-    refused(&new_node(&cluster, &["join", &line])?, 5, "not-invited", "expired")?;
-    cluster.finish().await
-}
