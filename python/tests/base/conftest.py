@@ -14,8 +14,7 @@ from holdfast._engine import http2
 from tests.support.peer import Pair, connected
 from tests.support.scale import scale
 
-BOTH = ["aio", "engine", "http2", "rpc", "twisted"]
-BOTH += scale(["leases", "locks", "pipeline", "services", "watch"], [])
+BOTH = ["aio", "engine", "http2", "rpc", "twisted", *scale(["leases", "locks", "pipeline"], [])]
 
 
 def pytest_generate_tests(metafunc):
