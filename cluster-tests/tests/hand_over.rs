@@ -2,7 +2,8 @@
 //! for those who were reading at the leader.
 //!
 //! Regression: a stopping node closed its peer port first. The next leader could not tell it what was
-//! committed, and reads that were still open there waited for a second, longer than after `kill -9`.
+//! committed, and reads that were still open there waited for a second, longer than after `kill -9`. And the
+//! node that had just come back was sent its entries up to two seconds late, so that reads there waited.
 
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ use crate::quota::Quota;
 use crate::raft::convert;
 use crate::raft::log::Log;
 use crate::raft::machine::{Applied, StateMachine, applied_index, snapshot_meta};
-use crate::raft::network::{Factory, Peers};
+use crate::raft::network::{Factory, Peers, REDIAL_AFTER};
 use crate::raft::notices::Notices;
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::roster::Trust;
@@ -219,6 +219,8 @@ fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, U
         // A follower is sent a snapshot only when the log it needs is gone.
         replication_lag_threshold: u64::MAX,
         max_payload_entries: ENTRIES_PER_MESSAGE_MAX,
+        // The same pause each time. By default it grows to a second, which a node that is back waits out.
+        backoff: format!("{0}ms {0}ms {0}ms", REDIAL_AFTER.as_millis()),
         ..openraft::Config::default()
     };
     Ok(Arc::new(raft.validate().map_err(Unusable::damaged)?))

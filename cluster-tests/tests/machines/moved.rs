@@ -32,7 +32,7 @@ fn a_node_at_a_new_address_is_in_use_at_once() -> anyhow::Result<()> {
         .await?;
         let took = started.elapsed();
         report("a node at a new address: start to ready", format!("{} ms", took.as_millis()));
-        ensure!(took < bound(Duration::from_secs(2)), "{took:?}");
+        ensure!(took < bound(Duration::from_secs(1)), "{took:?}");
         let after = lead.status().await?;
         ensure!(after.header.term == before.header.term, "the lead moved");
 

@@ -148,7 +148,7 @@ pub(crate) enum Stranger {
     OtherCluster { endpoint: String, theirs: String, ours: String },
     #[error("n{found} answers at {endpoint} instead of n{meant}")]
     OtherNode { endpoint: String, found: u64, meant: u64 },
-    #[error("the node at {endpoint} belongs to no cluster yet")]
+    #[error("the node at {endpoint} is starting, or belongs to no cluster yet")]
     Newcomer { endpoint: String },
     #[error("n{node} at {endpoint} runs on another data directory than it joined with")]
     OtherDirectory { endpoint: String, node: u64 },

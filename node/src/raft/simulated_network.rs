@@ -41,7 +41,7 @@ use crate::sim::way::{self, Inlet, Outlet, Way, pipe};
 /// How long an append may go unanswered, as in `network`.
 const APPEND_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long a node that could not be reached is not dialled again, as in `network`.
-const REDIAL_AFTER: Duration = Duration::from_millis(100);
+pub(crate) const REDIAL_AFTER: Duration = Duration::from_millis(100);
 const REDIAL_FORWARD_AFTER: Duration = Duration::from_millis(20);
 /// What a row of a snapshot takes on its way.
 const ROW_TIME: Duration = Duration::from_micros(5);
@@ -334,10 +334,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 if !pace.may_send(term) {
                     return stream::iter([Err(unreachable("it has resigned"))]).boxed();
                 }
-                if !first.entries.is_empty() {
-                    return append(way, first, input, acknowledged).await;
+                if first.entries.is_empty() {
+                    pace.sent();
                 }
-                pace.sent();
                 let sent = runtime::now();
                 let answer = beat(&way, first).await;
                 if let Ok(answer) = &answer {
@@ -435,7 +434,7 @@ async fn take_snapshot(
     installed.map_err(|fatal| fatal.to_string())
 }
 
-/// Sends one append without entries.
+/// Sends one append, and waits for its answer.
 async fn beat(
     way: &Way,
     request: AppendEntriesRequest<TypeConfig>,

@@ -1,4 +1,4 @@
-//! Signs of life: appends without entries, on one stream that stays open.
+//! Appends that go alone, heartbeats above all, on one stream that stays open.
 //!
 //! openraft opens a stream for each heartbeat. Taken literally, that is a new HTTP/2 stream with its
 //! headers and its tasks at both ends, twenty times a second for each node, and about half of what
@@ -15,9 +15,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::Way;
+use super::{Line, Way};
 use crate::raft::convert;
 use crate::raft::types::TypeConfig;
+use crate::runtime;
 
 type Answer = StreamAppendResult<TypeConfig>;
 
@@ -26,6 +27,7 @@ type Answer = StreamAppendResult<TypeConfig>;
 pub(super) struct Beats(Arc<Mutex<Option<Beat>>>);
 
 struct Beat {
+    line: Line,
     requests: mpsc::Sender<peer::AppendRequest>,
     answers: Streaming<peer::AppendResponse>,
 }
@@ -39,21 +41,24 @@ impl Beats {
     ) -> Result<Answer, Status> {
         let request = convert::append_to_wire(request);
         // While it is out, it is lost with this future if nobody waits any more.
-        let line = self.0.lock().expect("no code panics while it holds this lock").take();
-        if let Some(line) = line
-            && line.requests.try_send(request.clone()).is_ok()
-            && let Ok(answer) = self.answer(line).await
+        let kept = self.0.lock().expect("no code panics while it holds this lock").take();
+        if let Some(beat) = kept
+            && beat.requests.try_send(request.clone()).is_ok()
+            && let Ok(answer) = self.answer(way, beat).await
         {
             return Ok(answer);
         }
         // There was none, or it broke while nothing was sent, such as by a restart of the node.
-        let line = open(way, request).await?;
-        self.answer(line).await
+        self.answer(way, open(way, request).await?).await
     }
 
     /// The answer to what was sent last; the stream is kept if it is a good one.
-    async fn answer(&self, mut beat: Beat) -> Result<Answer, Status> {
-        let answer = beat.answers.message().await?;
+    async fn answer(&self, way: &Way, mut beat: Beat) -> Result<Answer, Status> {
+        let answer = runtime::select! {
+            answer = beat.answers.message() => answer?,
+            // A machine that was switched off has closed nothing.
+            () = way.replaced(&beat.line) => return Err(Status::unavailable("it has restarted")),
+        };
         let answer = answer.ok_or_else(|| Status::unavailable("the peer closed the stream"))?;
         let answer = convert::appended_from_wire(answer)
             .map_err(|malformed| Status::new(Code::Internal, malformed.to_string()))?;
@@ -68,6 +73,6 @@ async fn open(way: &Way, first: peer::AppendRequest) -> Result<Beat, Status> {
     // Room for the one that is on its way.
     let (requests, on_stream) = mpsc::channel(1);
     requests.try_send(first).expect("a new channel has room");
-    let (_, answers) = super::open(way, ReceiverStream::new(on_stream)).await?;
-    Ok(Beat { requests, answers })
+    let (line, answers) = super::open(way, ReceiverStream::new(on_stream)).await?;
+    Ok(Beat { line, requests, answers })
 }

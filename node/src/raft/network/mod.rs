@@ -1,12 +1,14 @@
 //! openraft's network on the peer protocol.
 //!
 //! One connection for replication, one for heartbeats and votes, one for snapshots, so that a
-//! large transfer never delays a sign of life. Appends are pipelined on one stream; those without
-//! entries go one by one on another that stays open ([`beat`]).
+//! large transfer never delays a sign of life. The first append of each of openraft's streams goes
+//! alone, on a stream that stays open ([`beat`]); those behind it are pipelined on another.
 //!
-//! Trap: openraft awaits its back-off *inside* the request stream. A transport that fails before
-//! it has polled that stream is retried in a hot loop (0.8 of a core with one follower down), so
-//! the first request is always pulled before anything is dialled.
+//! Trap: openraft awaits its back-off *inside* the request stream, before each request, until it has
+//! seen an answer. A transport that fails before it has polled that stream is retried in a hot loop
+//! (0.8 of a core with one follower down), so the first request is pulled before anything is dialled.
+//! One that pulls the second before the first is answered keeps a node that is back waiting for
+//! another back-off.
 
 mod beat;
 mod dial;
@@ -55,7 +57,7 @@ const APPEND_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long a node that could not be reached is not dialled again by the same sender: heartbeats go
 /// out every 50 ms, and a node that is down answers none of them. Shorter than the shortest
 /// election time-out, so that a node that comes back hears of its leader before it stands.
-const REDIAL_AFTER: Duration = Duration::from_millis(100);
+pub(crate) const REDIAL_AFTER: Duration = Duration::from_millis(100);
 
 /// Why a leader sends nothing more.
 const RESIGNED: &str = "this node has handed over the lead";
@@ -190,10 +192,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 if !pace.may_send(term) {
                     return stream::iter([Err(unreachable(&AnyError::error(RESIGNED)))]).boxed();
                 }
-                if !first.entries.is_empty() {
-                    return append(way, first, input, acknowledged).await;
+                if first.entries.is_empty() {
+                    pace.sent();
                 }
-                pace.sent();
                 let sent = runtime::now();
                 let answer = beat(&way, &beats, first).await;
                 if let Ok(answer) = &answer {
@@ -295,7 +296,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 }
 
-/// Sends one append without entries.
+/// Sends one append, and waits for its answer.
 async fn beat(
     way: &Way,
     beats: &beat::Beats,
