@@ -4,12 +4,13 @@ use holdfast_proto::v1 as proto;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::numbers::numbered;
 use crate::stream::Parts;
 
 /// Backups of all namespaces. Cloning is cheap.
 #[derive(Debug, Clone)]
 pub struct Backups {
-    pub(crate) client: Client,
+    client: Client,
 }
 
 /// A backup file on its way from a node. Dropping it ends the backup.
@@ -26,6 +27,14 @@ pub struct BackupPart {
     pub done_bytes: u64,
     /// The size of the state, before compression.
     pub total_bytes: u64,
+}
+
+impl Client {
+    /// Backups of the whole cluster.
+    #[must_use]
+    pub fn backups(&self) -> Backups {
+        Backups { client: self.clone() }
+    }
 }
 
 impl Backups {
@@ -70,4 +79,13 @@ impl Backup {
             BackupPart { data, done_bytes, total_bytes }
         }))
     }
+}
+
+numbered! {
+    TakeBackupRequest {}
+    TakeBackupResponse {}
+    NoteBackupRequest {}
+    NoteBackupResponse {}
+    GetLastBackupRequest {}
+    GetLastBackupResponse {}
 }

@@ -17,6 +17,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::line::Thing;
 use crate::masters::Lease;
+use crate::numbers::{Field as _, Numbered, Sort, numbered};
 
 /// The change sources of one namespace. See [`Client::change_sources`](crate::Client::change_sources).
 #[derive(Debug, Clone)]
@@ -88,11 +89,15 @@ pub struct Fence {
     pub token: u64,
 }
 
-impl ChangeSources {
-    pub(crate) fn new(client: Client) -> ChangeSources {
-        ChangeSources { client }
+impl Client {
+    /// Change sources and their owners.
+    #[must_use]
+    pub fn change_sources(&self) -> ChangeSources {
+        ChangeSources { client: self.clone() }
     }
+}
 
+impl ChangeSources {
     /// Returns the id of a change source, and creates the change source, unowned, if it does not exist.
     ///
     /// # Errors
@@ -353,5 +358,56 @@ impl Thing for Source {
             sources.release(self.0, claimant.token).await?;
         }
         Ok(())
+    }
+}
+
+numbered! {
+    ChangeSource { changesource_id: ChangeSource; claimant }
+    Claimant { master_id: Master, lease_id: Lease }
+    FindChangeSourceIdRequest {}
+    FindChangeSourceIdResponse { changesource_id: ChangeSource }
+    SetChangeSourceMasterRequest { changesource_id: ChangeSource, master_id: Master }
+    SetChangeSourceMasterResponse { ; outcome }
+    GetChangeSourceRequest { changesource_id: ChangeSource }
+    GetChangeSourceResponse { ; changesource }
+    ListChangeSourcesRequest { master_id: Master }
+    ListChangeSourcesResponse { ; changesources }
+    ClaimRequest { changesource_id: ChangeSource, lease_id: Lease }
+    ClaimResponse { ; outcome }
+    ReleaseRequest { changesource_id: ChangeSource }
+    ReleaseResponse {}
+    AwaitClaimRequest { changesource_id: ChangeSource, lease_id: Lease }
+    AwaitClaimResponse {}
+    StopAwaitingRequest { changesource_id: ChangeSource, lease_id: Lease }
+    StopAwaitingResponse {}
+    SetGroupRequest { changesource_id: ChangeSource }
+    SetGroupResponse {}
+}
+
+impl Numbered for proto::Fence {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self.lock.is_empty() {
+            true => self.changesource_id.each(Sort::ChangeSource, each),
+            // A lock has no id that another cluster could not have.
+            false => self.token.each(Sort::Revision, each),
+        }
+    }
+}
+
+impl Numbered for proto::set_change_source_master_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Token(_) => {}
+            Self::AlreadyClaimed(claimant) => claimant.numbers(each),
+        }
+    }
+}
+
+impl Numbered for proto::claim_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Token(_) => {}
+            Self::AlreadyClaimed(claimant) => claimant.numbers(each),
+        }
     }
 }

@@ -5,24 +5,17 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 
-use crate::backups::Backups;
 use crate::call::{self, Kind, Run};
-use crate::change_sources::ChangeSources;
-use crate::cluster::Cluster;
 use crate::config::ClientConfig;
 use crate::credential::Credential;
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::home::ClusterId;
-use crate::locks::Locks;
-use crate::masters::Masters;
 use crate::pending::{Pending, Sent};
 use crate::pool::Pool;
 use crate::rpc::{Call, Write};
 use crate::session::{Session, Sessions};
-use crate::state::State;
-use crate::stm::{Queue, Store};
-use crate::trust::Trust;
+use crate::stm::Queue;
 use crate::watch::{Watch, WatchOptions};
 
 /// A client of one cluster. Clones share connections and session; cloning is cheap.
@@ -128,48 +121,6 @@ impl Client {
         self.shared.pool.addresses()
     }
 
-    /// Object state.
-    #[must_use]
-    pub fn state(&self) -> State {
-        State::new(self.clone())
-    }
-
-    /// Software transactional memory: variables with versions.
-    #[must_use]
-    pub fn stm(&self) -> Store {
-        Store::new(self.clone())
-    }
-
-    /// Masters and their leases.
-    #[must_use]
-    pub fn masters(&self) -> Masters {
-        Masters::new(self.clone())
-    }
-
-    /// Change sources and their owners.
-    #[must_use]
-    pub fn change_sources(&self) -> ChangeSources {
-        ChangeSources::new(self.clone())
-    }
-
-    /// Backups of the whole cluster.
-    #[must_use]
-    pub fn backups(&self) -> Backups {
-        Backups { client: self.clone() }
-    }
-
-    /// Credentials and invitations.
-    #[must_use]
-    pub fn trust(&self) -> Trust {
-        Trust { client: self.clone() }
-    }
-
-    /// Locks and their holders.
-    #[must_use]
-    pub fn locks(&self) -> Locks {
-        Locks::new(self.clone())
-    }
-
     /// Watches the changes in this client's namespace.
     ///
     /// # Errors
@@ -177,12 +128,6 @@ impl Client {
     /// [`Error::Refused`] as for [`Watch::next`].
     pub async fn watch(&self, options: WatchOptions) -> Result<Watch, Error> {
         Watch::open(self.clone(), options).await
-    }
-
-    /// The cluster itself: status and members.
-    #[must_use]
-    pub fn cluster(&self) -> Cluster {
-        Cluster::new(self.clone())
     }
 
     /// Ends the session, if one is open, so that the cluster does not keep it until it expires. Call it at

@@ -10,6 +10,7 @@ use holdfast_proto::v1 as proto;
 
 use crate::client::Client;
 use crate::error::{Error, Header};
+use crate::numbers::numbered;
 
 /// The cluster that a client talks to.
 #[derive(Debug, Clone)]
@@ -133,11 +134,15 @@ pub struct Joined {
     pub cluster_id: String,
 }
 
-impl Cluster {
-    pub(crate) fn new(client: Client) -> Cluster {
-        Cluster { client }
+impl Client {
+    /// The cluster itself: status and members.
+    #[must_use]
+    pub fn cluster(&self) -> Cluster {
+        Cluster { client: self.clone() }
     }
+}
 
+impl Cluster {
     /// Asks the node at this address (`host:port`, not necessarily a known one) for its status. Asks once,
     /// within the client's call time-out, and no other node.
     ///
@@ -260,4 +265,25 @@ impl From<proto::Member> for Member {
             silent: member.silent_ms.map(Duration::from_millis),
         }
     }
+}
+
+numbered! {
+    OpenSessionRequest {}
+    OpenSessionResponse {}
+    // Whoever sends these two knows the session's cluster.
+    KeepSessionRequest {}
+    KeepSessionResponse {}
+    CloseSessionRequest {}
+    CloseSessionResponse {}
+    StatusRequest {}
+    StatusResponse { ; members }
+    Member { node_id: Node }
+    ListMembersRequest {}
+    ListMembersResponse { ; members }
+    JoinRequest {}
+    JoinResponse { node_id: Node }
+    RemoveMemberRequest { node_id: Node }
+    RemoveMemberResponse {}
+    MoveLeadRequest { node_id: Node }
+    MoveLeadResponse {}
 }

@@ -37,8 +37,8 @@
 //! choose a node · `home`, `numbers` and `unity` know which cluster it belongs to · `pipeline` many calls
 //! on one stream · `session` numbering of writes · `pending` writes that are sent again · `error` the
 //! outcomes, and the inverse of the node's map to gRPC statuses · `lease`, `life`, `attach` and `instance`
-//! keep a lease · `line` waits in line under one · `watch` streams of changes that continue on another node ·
-//! `stream` answers in parts ·
+//! keep a lease · `line` waits in line under one · `watch` and `lock_watch` streams of changes that continue on
+//! another node · `stream` answers in parts ·
 //! `transfer` export and import of rows · `exclusive` creates a value with a callback that runs in one
 //! place at a time · `state`, `masters`, `change_sources`, `locks`, `cluster` one facade for each service · [`stm`]
 //! variables · [`persistence`] stores of objects · `rpc` the wire calls as types · `grouped` numbers in
@@ -65,6 +65,7 @@ mod instance;
 mod lease;
 mod life;
 mod line;
+mod lock_watch;
 mod locks;
 mod masters;
 mod numbers;
@@ -94,6 +95,7 @@ pub use exclusive::{Creator, ExclusiveError, ExclusiveOptions};
 pub use instance::{Instance, InstanceError, Origin};
 pub use lease::{LeaseHolder, Opened};
 pub use life::Loss;
+pub use lock_watch::{LockChange, LockWatch};
 pub use locks::{
     AnyFence, Grant, HeldLock, Lock, LockFence, LockHolder, LockOptions, Locks, Slots,
 };

@@ -13,7 +13,9 @@ use crate::error::Error;
 use crate::lease::{LeaseHolder, pause};
 use crate::life::Loss;
 use crate::line::Thing;
+use crate::lock_watch::LockWatch;
 use crate::masters::Lease;
+use crate::numbers::{Numbered, Sort, numbered};
 
 /// How long a lock outlives its holder if the holder does not say.
 const TTL: Duration = Duration::from_secs(10);
@@ -120,11 +122,15 @@ impl From<LockFence> for AnyFence {
     }
 }
 
-impl Locks {
-    pub(crate) fn new(client: Client) -> Locks {
-        Locks { client }
+impl Client {
+    /// Locks and their holders.
+    #[must_use]
+    pub fn locks(&self) -> Locks {
+        Locks { client: self.clone() }
     }
+}
 
+impl Locks {
     /// Waits until the lock is free, first come, first served, and holds it. Dropping the future leaves the
     /// line.
     ///
@@ -233,6 +239,18 @@ impl Locks {
                 Some(_) | None => return Ok(locks),
             }
         }
+    }
+
+    /// Watches one lock, or all of them, from a revision on; `None` means from now on.
+    ///
+    /// # Errors
+    /// As [`Client::watch`].
+    pub async fn watch(
+        &self,
+        name: Option<&str>,
+        from_revision: Option<u64>,
+    ) -> Result<LockWatch, Error> {
+        LockWatch::open(self.client.clone(), name, from_revision).await
     }
 
     /// Frees the slot that is held under this token; returns whether there was one. The holder keeps its
@@ -428,6 +446,34 @@ impl From<proto::Lock> for Lock {
                 true => Slots::Count(lock.slots),
                 false => Slots::Named(lock.slot_names),
             },
+        }
+    }
+}
+
+numbered! {
+    Lock { waiting_lease_ids: Lease; holders }
+    LockHolder { lease_id: Lease, token: Revision }
+    OpenLockLeaseRequest {}
+    OpenLockLeaseResponse { lease_id: Lease }
+    AcquireRequest { lease_id: Lease }
+    AcquireResponse { ; outcome }
+    LockGranted { token: Revision }
+    // A token names a grant of its lock, and no other cluster has the same.
+    ReleaseLockRequest { token: Revision }
+    ReleaseLockResponse {}
+    StopWaitingRequest { lease_id: Lease }
+    StopWaitingResponse {}
+    GetLockRequest {}
+    GetLockResponse { ; lock }
+    ListLocksRequest {}
+    ListLocksResponse { ; locks }
+}
+
+impl Numbered for proto::acquire_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Granted(granted) => granted.numbers(each),
+            Self::Waiting(_) | Self::Taken(_) => {}
         }
     }
 }

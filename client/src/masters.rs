@@ -10,6 +10,7 @@ use holdfast_proto::v1 as proto;
 use crate::client::Client;
 use crate::error::Error;
 use crate::instance::Instance;
+use crate::numbers::{Numbered, Sort, numbered};
 
 /// The masters of one namespace. See [`Client::masters`](crate::Client::masters).
 #[derive(Debug, Clone)]
@@ -79,11 +80,15 @@ pub struct HeldBy {
     pub remaining: Duration,
 }
 
-impl Masters {
-    pub(crate) fn new(client: Client) -> Masters {
-        Masters { client }
+impl Client {
+    /// Masters and their leases.
+    #[must_use]
+    pub fn masters(&self) -> Masters {
+        Masters { client: self.clone() }
     }
+}
 
+impl Masters {
     /// Returns the id of a master, and creates its record, inactive, if it does not exist.
     ///
     /// # Errors
@@ -248,6 +253,35 @@ impl From<proto::Master> for Master {
             lease_remaining: Duration::from_millis(master.lease_remaining_ms),
             last_active_unix_ms: master.last_active_unix_ms,
             claims: master.claims,
+        }
+    }
+}
+
+numbered! {
+    Master { master_id: Master, lease_id: Lease }
+    FindMasterIdRequest {}
+    FindMasterIdResponse { master_id: Master }
+    SetMasterStateRequest { master_id: Master }
+    SetMasterStateResponse {}
+    GetMasterRequest { master_id: Master }
+    GetMasterResponse { ; master }
+    ListMastersRequest {}
+    ListMastersResponse { ; masters }
+    OpenLeaseRequest {}
+    OpenLeaseResponse { ; outcome }
+    Lease { master_id: Master, lease_id: Lease }
+    LeaseHolder { master_id: Master, lease_id: Lease }
+    KeepAliveRequest { lease_id: Lease }
+    KeepAliveResponse {}
+    CloseLeaseRequest { lease_id: Lease }
+    CloseLeaseResponse {}
+}
+
+impl Numbered for proto::open_lease_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Lease(lease) => lease.numbers(each),
+            Self::HeldBy(holder) => holder.numbers(each),
         }
     }
 }

@@ -11,8 +11,6 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_proto::v1 as proto;
-
 /// Most ranges of numbers that are remembered: some megabytes. Ids come in a row mostly, so that a listing of
 /// any length takes a few.
 const RANGES_MAX: usize = 100_000;
@@ -100,7 +98,7 @@ impl Told {
 }
 
 /// A field that holds numbers; 0 is none.
-trait Field {
+pub(crate) trait Field {
     fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64));
 }
 
@@ -143,276 +141,25 @@ impl<M: Numbered> Numbered for Vec<M> {
     }
 }
 
-// Each message names its fields that are numbers, and those that are messages with numbers.
+/// Says of messages which fields are numbers and, behind a semicolon, which are messages with numbers. Each service
+/// does so in its own file; a call whose messages are missing does not compile.
 macro_rules! numbered {
-    ($($message:ident { $($field:ident: $sort:ident),* $(; $($part:ident),+)? })*) => {$(
-        impl Numbered for proto::$message {
+    ($($message:ident { $($field:ident: $sort:ident),* $(; $($part:ident),+)? })*) => {const _: () = {
+        use $crate::numbers::*;
+        $(impl Numbered for proto::$message {
             fn numbers(&self, _each: &mut dyn FnMut(Sort, u64, u64)) {
                 $(self.$field.each(Sort::$sort, _each);)*
                 $($(self.$part.numbers(_each);)+)?
             }
-        }
-    )*};
+        })*
+    };};
 }
-
-// What clients ask for.
-numbered! {
-    GetObjectIdRequest {}
-    GetStateRequest { object_id: Object }
-    GetStateManyRequest { object_id: Object }
-    SetStateRequest { object_id: Object; fence }
-    CreateStateRequest { object_id: Object; fence }
-    AskToCreateRequest { object_id: Object }
-    KeepCreatingRequest { object_id: Object }
-    AbandonCreatingRequest { object_id: Object }
-    DeleteStateRequest { object_id: Object; fence }
-    EditStateRequest { object_id: Object; fence }
-    ListObjectsRequest { after_object_id: Object }
-    ListStateRequest { object_id: Object }
-    ExportRequest {}
-    // Its rows bring ids along for the cluster to take over.
-    ImportRequest {}
-    FindMasterIdRequest {}
-    SetMasterStateRequest { master_id: Master }
-    GetMasterRequest { master_id: Master }
-    ListMastersRequest {}
-    OpenLeaseRequest {}
-    KeepAliveRequest { lease_id: Lease }
-    CloseLeaseRequest { lease_id: Lease }
-    FindChangeSourceIdRequest {}
-    SetChangeSourceMasterRequest { changesource_id: ChangeSource, master_id: Master }
-    GetChangeSourceRequest { changesource_id: ChangeSource }
-    ListChangeSourcesRequest { master_id: Master }
-    ClaimRequest { changesource_id: ChangeSource, lease_id: Lease }
-    ReleaseRequest { changesource_id: ChangeSource }
-    AwaitClaimRequest { changesource_id: ChangeSource, lease_id: Lease }
-    StopAwaitingRequest { changesource_id: ChangeSource, lease_id: Lease }
-    SetGroupRequest { changesource_id: ChangeSource }
-    OpenLockLeaseRequest {}
-    AcquireRequest { lease_id: Lease }
-    // A token names a grant of its lock, and no other cluster has the same.
-    ReleaseLockRequest { token: Revision }
-    StopWaitingRequest { lease_id: Lease }
-    GetLockRequest {}
-    ListLocksRequest {}
-    LeaseIdsRequest {}
-    SaveObjectsRequest { ; objects }
-    OpenUploadRequest {}
-    CommitUploadRequest { upload_id: Upload }
-    AbandonUploadRequest { upload_id: Upload }
-    RemoveObjectsRequest { ids: StoredObject }
-    LoadObjectsRequest { ids: StoredObject }
-    ListStoredObjectsRequest { after_id: StoredObject }
-    GetVariablesRequest {}
-    CommitRequest { ; comparisons, fence }
-    ListVariablesRequest {}
-    WatchRequest { ; filters }
-    // Whoever sends these two knows the session's cluster.
-    KeepSessionRequest {}
-    CloseSessionRequest {}
-    TakeBackupRequest {}
-    NoteBackupRequest {}
-    GetLastBackupRequest {}
-    GetSecurityRequest {}
-    ListTrustRequest {}
-    AddCredentialRequest {}
-    RemoveCredentialRequest {}
-    InviteRequest {}
-    RevokeInvitationRequest {}
-    SecureRequest {}
-    RenewTrustRequest {}
-    OpenSessionRequest {}
-    StatusRequest {}
-    ListMembersRequest {}
-    JoinRequest {}
-    RemoveMemberRequest { node_id: Node }
-    MoveLeadRequest { node_id: Node }
-}
-
-// What nodes answer.
-numbered! {
-    GetObjectIdResponse { object_id: Object }
-    GetStateResponse { mod_revision: Revision }
-    GetStateManyResponse { ; items }
-    SetStateResponse { mod_revision: Revision }
-    CreateStateResponse { mod_revision: Revision }
-    AskToCreateResponse {}
-    KeepCreatingResponse {}
-    AbandonCreatingResponse {}
-    DeleteStateResponse {}
-    EditStateResponse { mod_revision: Revision }
-    ListObjectsResponse { ; objects }
-    ListStateResponse { ; items }
-    ExportResponse {}
-    ImportResponse {}
-    FindMasterIdResponse { master_id: Master }
-    SetMasterStateResponse {}
-    GetMasterResponse { ; master }
-    ListMastersResponse { ; masters }
-    OpenLeaseResponse { ; outcome }
-    KeepAliveResponse {}
-    CloseLeaseResponse {}
-    FindChangeSourceIdResponse { changesource_id: ChangeSource }
-    SetChangeSourceMasterResponse { ; outcome }
-    GetChangeSourceResponse { ; changesource }
-    ListChangeSourcesResponse { ; changesources }
-    ClaimResponse { ; outcome }
-    ReleaseResponse {}
-    AwaitClaimResponse {}
-    StopAwaitingResponse {}
-    SetGroupResponse {}
-    OpenLockLeaseResponse { lease_id: Lease }
-    AcquireResponse { ; outcome }
-    ReleaseLockResponse {}
-    StopWaitingResponse {}
-    GetLockResponse { ; lock }
-    ListLocksResponse { ; locks }
-    SaveObjectsResponse {}
-    OpenUploadResponse { upload_id: Upload }
-    CommitUploadResponse {}
-    AbandonUploadResponse {}
-    RemoveObjectsResponse {}
-    // The ids that were asked for.
-    LoadObjectsResponse {}
-    ListStoredObjectsResponse { ; objects }
-    GetVariablesResponse { ; variables }
-    CommitResponse { ; conflicts }
-    ListVariablesResponse { ; variables }
-    WatchResponse { ; events }
-    TakeBackupResponse {}
-    NoteBackupResponse {}
-    GetLastBackupResponse {}
-    GetSecurityResponse {}
-    ListTrustResponse {}
-    AddCredentialResponse {}
-    RemoveCredentialResponse {}
-    InviteResponse {}
-    RevokeInvitationResponse {}
-    SecureResponse {}
-    RenewTrustResponse {}
-    OpenSessionResponse {}
-    KeepSessionResponse {}
-    CloseSessionResponse {}
-    StatusResponse { ; members }
-    ListMembersResponse { ; members }
-    JoinResponse { node_id: Node }
-    RemoveMemberResponse {}
-    MoveLeadResponse {}
-}
-
-// Parts of these.
-numbered! {
-    ObjectItem { object_id: Object }
-    Master { master_id: Master, lease_id: Lease }
-    Lease { master_id: Master, lease_id: Lease }
-    LeaseHolder { master_id: Master, lease_id: Lease }
-    ChangeSource { changesource_id: ChangeSource; claimant }
-    Claimant { master_id: Master, lease_id: Lease }
-    Lock { waiting_lease_ids: Lease; holders }
-    LockHolder { lease_id: Lease, token: Revision }
-    LockGranted { token: Revision }
-    SmallObject { ; record }
-    ObjectRecord { id: StoredObject }
-    StateItem { mod_revision: Revision }
-    Variable { mod_revision: Revision }
-    Comparison { mod_revision: Revision }
-    ConflictingVariable { ; variable }
-    Member { node_id: Node }
-    WatchFilter { ; what }
-    WatchEvent { revision: Revision; event }
-}
-
-impl Numbered for proto::Fence {
-    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
-        match self.lock.is_empty() {
-            true => self.changesource_id.each(Sort::ChangeSource, each),
-            // A lock has no id that another cluster could not have.
-            false => self.token.each(Sort::Revision, each),
-        }
-    }
-}
-
-impl Numbered for proto::LeaseIdsResponse {
-    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
-        if self.count > 0 {
-            let last = self.first_id.saturating_add(u64::from(self.count) - 1);
-            each(Sort::StoredObject, self.first_id, last);
-        }
-    }
-}
-
-impl Numbered for proto::open_lease_response::Outcome {
-    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
-        match self {
-            Self::Lease(lease) => lease.numbers(each),
-            Self::HeldBy(holder) => holder.numbers(each),
-        }
-    }
-}
-
-impl Numbered for proto::set_change_source_master_response::Outcome {
-    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
-        match self {
-            Self::Token(_) => {}
-            Self::AlreadyClaimed(claimant) => claimant.numbers(each),
-        }
-    }
-}
-
-impl Numbered for proto::acquire_response::Outcome {
-    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
-        match self {
-            Self::Granted(granted) => granted.numbers(each),
-            Self::Waiting(_) | Self::Taken(_) => {}
-        }
-    }
-}
-
-impl Numbered for proto::claim_response::Outcome {
-    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
-        match self {
-            Self::Token(_) => {}
-            Self::AlreadyClaimed(claimant) => claimant.numbers(each),
-        }
-    }
-}
-
-impl Numbered for proto::watch_filter::What {
-    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
-        match self {
-            Self::State(state) => state.object_id.each(Sort::Object, each),
-            Self::Masters(master) => master.master_id.each(Sort::Master, each),
-            Self::Changesources(source) => source.changesource_id.each(Sort::ChangeSource, each),
-            Self::StoredObjects(object) => object.object_id.each(Sort::StoredObject, each),
-            Self::Variables(_) | Self::Locks(_) => {}
-        }
-    }
-}
-
-impl Numbered for proto::watch_event::Event {
-    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
-        match self {
-            Self::ObjectCreated(object) => object.object_id.each(Sort::Object, each),
-            Self::StatePut(put) => put.object_id.each(Sort::Object, each),
-            Self::StateDeleted(deleted) => deleted.object_id.each(Sort::Object, each),
-            Self::CreatorChanged(changed) => changed.object_id.each(Sort::Object, each),
-            Self::MasterChanged(master) => {
-                master.master_id.each(Sort::Master, each);
-                master.lease_id.each(Sort::Lease, each);
-            }
-            Self::ChangesourceChanged(source) => {
-                source.changesource_id.each(Sort::ChangeSource, each);
-                source.master_id.each(Sort::Master, each);
-            }
-            Self::StoredObjectChanged(object) => object.object_id.each(Sort::StoredObject, each),
-            Self::VariableChanged(_) => {}
-            Self::LockChanged(lock) => lock.lease_id.each(Sort::Lease, each),
-        }
-    }
-}
+pub(crate) use numbered;
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::v1 as proto;
+
     use super::*;
 
     fn ranges(told: &Told) -> Vec<(u64, u64)> {

@@ -20,6 +20,7 @@ use crate::error::{Cause, Error};
 use crate::exclusive::{self, Creator, ExclusiveError, ExclusiveOptions};
 use crate::grouped::grouped;
 use crate::locks::AnyFence;
+use crate::numbers::numbered;
 use crate::transfer::{self, Export, Row};
 
 /// Longest value, in bytes (1 MiB).
@@ -106,11 +107,15 @@ pub struct Page<T> {
     pub revision: u64,
 }
 
-impl State {
-    pub(crate) fn new(client: Client) -> State {
-        State { client }
+impl Client {
+    /// Object state.
+    #[must_use]
+    pub fn state(&self) -> State {
+        State { client: self.clone() }
     }
+}
 
+impl State {
     /// Returns the id of an object, and creates the object if it does not exist. The same name and class
     /// always have the same id.
     ///
@@ -309,7 +314,7 @@ impl State {
             if remaining.is_zero() {
                 break;
             }
-            let state = State::new(self.client.with_timeout(remaining));
+            let state = self.client.with_timeout(remaining).state();
             let written = state.set_if(object, name, new, if_revision).await?;
             if written.written {
                 return Ok(written);
@@ -669,4 +674,33 @@ fn check_size(bytes: &[u8]) -> Result<(), Error> {
         ]),
         header: None,
     })
+}
+
+numbered! {
+    GetObjectIdRequest {}
+    GetObjectIdResponse { object_id: Object }
+    GetStateRequest { object_id: Object }
+    GetStateResponse { mod_revision: Revision }
+    GetStateManyRequest { object_id: Object }
+    GetStateManyResponse { ; items }
+    StateItem { mod_revision: Revision }
+    SetStateRequest { object_id: Object; fence }
+    SetStateResponse { mod_revision: Revision }
+    CreateStateRequest { object_id: Object; fence }
+    CreateStateResponse { mod_revision: Revision }
+    AskToCreateRequest { object_id: Object }
+    AskToCreateResponse {}
+    KeepCreatingRequest { object_id: Object }
+    KeepCreatingResponse {}
+    AbandonCreatingRequest { object_id: Object }
+    AbandonCreatingResponse {}
+    DeleteStateRequest { object_id: Object; fence }
+    DeleteStateResponse {}
+    EditStateRequest { object_id: Object; fence }
+    EditStateResponse { mod_revision: Revision }
+    ListObjectsRequest { after_object_id: Object }
+    ListObjectsResponse { ; objects }
+    ObjectItem { object_id: Object }
+    ListStateRequest { object_id: Object }
+    ListStateResponse { ; items }
 }

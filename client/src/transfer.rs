@@ -8,6 +8,7 @@ use holdfast_proto::v1 as proto;
 
 use crate::client::Client;
 use crate::error::{Error, Header};
+use crate::numbers::numbered;
 use crate::stream::Parts;
 
 /// A row of an export or import.
@@ -128,4 +129,12 @@ fn from_wire(row: proto::Row) -> Option<Row> {
             Row::Value { object, name, bytes }
         }
     })
+}
+
+numbered! {
+    ExportRequest {}
+    ExportResponse {}
+    // Its rows bring ids along for the cluster to take over.
+    ImportRequest {}
+    ImportResponse {}
 }

@@ -7,13 +7,22 @@ use holdfast_proto::v1 as proto;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::numbers::numbered;
 
 /// The calls behind `holdfast clients`, `holdfast trust` and `holdfast members invite`. Cloning is cheap.
 ///
 /// All but [`Trust::security`] need an admin. Only the hashes of tokens are sent.
 #[derive(Debug, Clone)]
 pub struct Trust {
-    pub(crate) client: Client,
+    client: Client,
+}
+
+impl Client {
+    /// Credentials and invitations.
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        Trust { client: self.clone() }
+    }
 }
 
 impl Trust {
@@ -96,4 +105,23 @@ impl Trust {
         let (authority, token_hashes) = (Some(authority), hashes.collect());
         self.client.administer(proto::RenewTrustRequest { authority, token_hashes }).await.map(drop)
     }
+}
+
+numbered! {
+    GetSecurityRequest {}
+    GetSecurityResponse {}
+    ListTrustRequest {}
+    ListTrustResponse {}
+    AddCredentialRequest {}
+    AddCredentialResponse {}
+    RemoveCredentialRequest {}
+    RemoveCredentialResponse {}
+    InviteRequest {}
+    InviteResponse {}
+    RevokeInvitationRequest {}
+    RevokeInvitationResponse {}
+    SecureRequest {}
+    SecureResponse {}
+    RenewTrustRequest {}
+    RenewTrustResponse {}
 }

@@ -23,6 +23,7 @@ use crate::client::Client;
 use crate::endpoint::Endpoint;
 use crate::error::{Answer, Attempt, Cause, Error, Header, Refusal, spoils_connection};
 use crate::home::ClusterId;
+use crate::numbers::{Field as _, Numbered, Sort, numbered};
 use crate::pool::Pool;
 use crate::rpc;
 
@@ -198,7 +199,7 @@ impl Watch {
         Watch::open_from(client, vec![proto::WatchFilter { what: Some(what) }], None).await
     }
 
-    async fn open_from(
+    pub(crate) async fn open_from(
         client: Client,
         filters: Vec<proto::WatchFilter>,
         from_revision: Option<u64>,
@@ -460,7 +461,7 @@ fn filter(filter: &WatchFilter) -> proto::WatchFilter {
     proto::WatchFilter { what: Some(what) }
 }
 
-/// None for an event of a kind that is not public, or that this release does not know.
+/// None for an event of a lock, which `lock_watch` hands out, or of a kind that this release does not know.
 fn change(event: proto::WatchEvent) -> Option<Change> {
     use proto::watch_event::Event as Wire;
     let revision = event.revision;
@@ -498,4 +499,45 @@ fn change(event: proto::WatchEvent) -> Option<Change> {
         Wire::LockChanged(_) => return None,
     };
     Some(Change { revision, event })
+}
+
+numbered! {
+    WatchRequest { ; filters }
+    WatchFilter { ; what }
+    WatchResponse { ; events }
+    WatchEvent { revision: Revision; event }
+}
+
+impl Numbered for proto::watch_filter::What {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::State(state) => state.object_id.each(Sort::Object, each),
+            Self::Masters(master) => master.master_id.each(Sort::Master, each),
+            Self::Changesources(source) => source.changesource_id.each(Sort::ChangeSource, each),
+            Self::StoredObjects(object) => object.object_id.each(Sort::StoredObject, each),
+            Self::Variables(_) | Self::Locks(_) => {}
+        }
+    }
+}
+
+impl Numbered for proto::watch_event::Event {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::ObjectCreated(object) => object.object_id.each(Sort::Object, each),
+            Self::StatePut(put) => put.object_id.each(Sort::Object, each),
+            Self::StateDeleted(deleted) => deleted.object_id.each(Sort::Object, each),
+            Self::CreatorChanged(changed) => changed.object_id.each(Sort::Object, each),
+            Self::MasterChanged(master) => {
+                master.master_id.each(Sort::Master, each);
+                master.lease_id.each(Sort::Lease, each);
+            }
+            Self::ChangesourceChanged(source) => {
+                source.changesource_id.each(Sort::ChangeSource, each);
+                source.master_id.each(Sort::Master, each);
+            }
+            Self::StoredObjectChanged(object) => object.object_id.each(Sort::StoredObject, each),
+            Self::VariableChanged(_) => {}
+            Self::LockChanged(lock) => lock.lease_id.each(Sort::Lease, each),
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{BootTime, Client, ClientConfig, LeaseHolder, LockOptions, Slots};
+use holdfast_client::{BootTime, Client, ClientConfig, LeaseHolder, LockOptions, LockWatch, Slots};
 use holdfast_cluster_tests::{
     Cluster, Ended, Options, Percentiles, Proxy, bound, holdfast, millis, report, scale,
     serve_until_end, wait_for,
@@ -243,6 +243,34 @@ async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<
     cluster.succeed(&["lock", "release", "a"])?;
     let left = client.locks().list().await?;
     ensure!(left.iter().map(|lock| &lock.name).eq(["b"]), "{left:?}");
+    cluster.finish().await
+}
+
+// L1
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    let (locks, options) =
+        (cluster.client().locks(), LockOptions { ttl: LONG, ..Default::default() });
+    let (mut one, mut all) =
+        (locks.watch(Some("job"), None).await?, locks.watch(None, None).await?);
+    let _other = locks.hold("other", &options).await?;
+    let held = locks.hold("job", &options).await?;
+    let holder = (held.lease().lease().id, held.grant().token);
+    cluster.kill(cluster.leader().await?);
+    held.release().await?;
+
+    let next = async |watch: &mut LockWatch| {
+        let change = tokio::time::timeout(LONG, watch.next()).await??;
+        anyhow::Ok((change.name, change.holder))
+    };
+    ensure!(next(&mut all).await?.0 == "other");
+    let mut again = locks.watch(Some("job"), Some(holder.1)).await?;
+    for watch in [&mut one, &mut all, &mut again] {
+        ensure!(next(watch).await? == ("job".to_owned(), Some(holder)));
+        ensure!(next(watch).await? == ("job".to_owned(), None));
+        ensure!(watch.revision() > holder.1);
+    }
     cluster.finish().await
 }
 

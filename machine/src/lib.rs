@@ -56,9 +56,9 @@ pub use connectors::ownership::{changesources, locks, masters};
 /// The name of [`values`] in programs that were written for commit ea948bb.
 #[doc(hidden)]
 pub use connectors::values as state;
+pub use connectors::values::creators;
 pub use connectors::values::edit::Edit;
-pub use connectors::values::{self, creators};
-pub use connectors::{backups, fenced, objects, stm, trust};
+pub use connectors::*;
 pub use ground::chunks::{BodyChange, Hash};
 pub use ground::encoding::CodecError;
 pub use ground::fault::Fault;

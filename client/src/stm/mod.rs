@@ -76,6 +76,8 @@ pub use value::{Codec, CodecError, Content, Snapshot, Variable};
 use crate::client::Client;
 use crate::error::Error;
 use crate::locks::LockFence;
+use crate::numbers::numbered;
+use holdfast_proto::v1 as proto;
 
 /// How long a commit may take before it is given up, if it is certain that it was not applied.
 const BUDGET: Duration = Duration::from_millis(250);
@@ -88,6 +90,14 @@ pub struct Store {
     writes: Writes,
     /// The lock that every commit depends on.
     fence: Option<LockFence>,
+}
+
+impl Client {
+    /// Software transactional memory: variables with versions.
+    #[must_use]
+    pub fn stm(&self) -> Store {
+        Store::new(self.clone())
+    }
 }
 
 impl Store {
@@ -288,4 +298,16 @@ impl Store {
         }
         Ok(Snapshot { revision, variables })
     }
+}
+
+numbered! {
+    Variable { mod_revision: Revision }
+    GetVariablesRequest {}
+    GetVariablesResponse { ; variables }
+    Comparison { mod_revision: Revision }
+    CommitRequest { ; comparisons, fence }
+    CommitResponse { ; conflicts }
+    ConflictingVariable { ; variable }
+    ListVariablesRequest {}
+    ListVariablesResponse { ; variables }
 }

@@ -53,7 +53,8 @@ async fn list(connection: &Connection, output: Output) -> Outcome<Exit> {
 }
 
 async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<Exit> {
-    let lock = find(connection, name).await?;
+    let found = connection.call(connection.client.locks().get(name)).await?;
+    let lock = found.ok_or_else(|| free(name))?;
     let holder = |holder: &LockHolder| {
         let slot = slot_name(&lock, holder.grant.slot);
         let (fence, left) = (holder.grant.token, human(holder.remaining));
@@ -75,10 +76,10 @@ async fn release(
     fence: Option<u64>,
     output: Output,
 ) -> Outcome<Exit> {
-    let lock = find(connection, name).await?;
+    let locks = connection.call(connection.client.locks().list()).await?;
+    let lock = locks.iter().find(|lock| lock.name == name).ok_or_else(|| free(name))?;
     let masters = connection.client.masters();
     let of_masters = connection.call(masters.list()).await?;
-    let locks = connection.call(connection.client.locks().list()).await?;
     let others = locks.iter().filter(|other| other.name != name);
     let needed: BTreeSet<u64> = others
         .flat_map(|other| other.holders.iter().map(|it| it.lease).chain(other.waiting.clone()))
@@ -109,12 +110,9 @@ async fn release(
     Ok(Exit::Done)
 }
 
-async fn find(connection: &Connection, name: &str) -> Outcome<Lock> {
-    let found = connection.call(connection.client.locks().get(name)).await?;
-    found.ok_or_else(|| {
-        Failure::new(Code::Absent, format!("lock {name} is free"))
-            .help("list those in use: holdfast lock list")
-    })
+fn free(name: &str) -> Failure {
+    Failure::new(Code::Absent, format!("lock {name} is free"))
+        .help("list those in use: holdfast lock list")
 }
 
 fn slot_name(lock: &Lock, slot: u32) -> String {

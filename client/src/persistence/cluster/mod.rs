@@ -39,6 +39,7 @@ use crate::client::Client;
 use crate::config::ClientConfig;
 use crate::credential::Credential;
 use crate::home::ClusterId;
+use crate::numbers::{Numbered, Sort, numbered};
 use crate::rpc::Write;
 
 /// How long a store waits for its cluster unless it is told otherwise: longer than an election, a restart or
@@ -281,5 +282,35 @@ impl Store for ClusterStore {
     fn pre_fork(&self) {
         // The ids that are left are forgone; connections end with the last call that uses them.
         *self.local().lock() = None;
+    }
+}
+
+numbered! {
+    LeaseIdsRequest {}
+    ObjectRecord { id: StoredObject }
+    SaveObjectsRequest { ; objects }
+    SmallObject { ; record }
+    SaveObjectsResponse {}
+    OpenUploadRequest {}
+    OpenUploadResponse { upload_id: Upload }
+    CommitUploadRequest { upload_id: Upload }
+    CommitUploadResponse {}
+    AbandonUploadRequest { upload_id: Upload }
+    AbandonUploadResponse {}
+    LoadObjectsRequest { ids: StoredObject }
+    // The ids that were asked for.
+    LoadObjectsResponse {}
+    RemoveObjectsRequest { ids: StoredObject }
+    RemoveObjectsResponse {}
+    ListStoredObjectsRequest { after_id: StoredObject }
+    ListStoredObjectsResponse { ; objects }
+}
+
+impl Numbered for proto::LeaseIdsResponse {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        if self.count > 0 {
+            let last = self.first_id.saturating_add(u64::from(self.count) - 1);
+            each(Sort::StoredObject, self.first_id, last);
+        }
     }
 }
