@@ -1,11 +1,15 @@
 //! A node that cannot reach a leader says so at `/readyz` within one election time-out, and why;
 //! `/livez` speaks of the process alone. // N5, G3
 
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::http::{self, Page};
-use holdfast_cluster_tests::{Cluster, Options, bound, millis, report, wait_for};
+use holdfast_cluster_tests::{
+    Cluster, NodeProcess, Options, bound, millis, ports, report, wait_for,
+};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -130,32 +134,38 @@ async fn logs_are_json_where_that_is_asked_for() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A unit of `Type=notify` must start while the other machines are still down.
-#[test]
-fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()> {
-    use holdfast_cluster_tests::{NodeProcess, ports};
-    let (dir, ports) = (tempfile::tempdir()?, ports::reserve(3)?);
-    let path = |name| dir.path().join(name).to_string_lossy().into_owned();
-    let manager = std::os::unix::net::UnixDatagram::bind(path("notify"))?;
-    manager.set_read_timeout(Some(std::time::Duration::from_secs(30)))?;
-    let [client, peer, nobody] = [0, 1, 2].map(|nth| ports[nth].address());
-    let args = [
-        "serve",
-        "--data-dir",
-        &path("data"),
-        "--client-addr",
-        &client,
-        "--peer-addr",
-        &peer,
-        "--join",
-        &nobody,
-    ];
+/// Starts a node as a unit of `Type=notify`, and returns as soon as the unit counts as started.
+fn start_unit(dir: &Path, [client, peer]: [&str; 2], more: &[&str]) -> anyhow::Result<NodeProcess> {
+    let path = |name| dir.join(name).to_string_lossy().into_owned();
+    let manager = UnixDatagram::bind(path("notify"))?;
+    manager.set_read_timeout(Some(Duration::from_secs(30)))?;
+    let args = ["serve", "--data-dir", &path("data"), "--client-addr", client, "--peer-addr", peer];
+    let args = args.iter().chain(more).map(|&arg| arg.to_owned()).collect();
     let env = vec![("NOTIFY_SOCKET".to_owned(), path("notify"))];
-    let mut node = NodeProcess::new(args.map(str::to_owned).into(), env, &dir.path().join("log"))?;
+    let mut node = NodeProcess::new(args, env, &dir.join("log"))?;
     node.start()?;
     let mut said = [0; 64];
     manager.recv(&mut said)?;
     ensure!(said.starts_with(b"READY=1"));
+    Ok(node)
+}
+
+/// The unit must start while the other machines are still down.
+#[test]
+fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()> {
+    let (dir, ports) = (tempfile::tempdir()?, ports::reserve(3)?);
+    let [client, peer, nobody] = [0, 1, 2].map(|nth| ports[nth].address());
+    let _node = start_unit(dir.path(), [&client, &peer], &["--join", &nobody])?;
     std::net::TcpStream::connect(client)?;
+    Ok(())
+}
+
+/// Regression: `members invite` right behind `systemctl start` found no file.
+#[test]
+fn a_new_cluster_has_its_admin_when_its_unit_has_started() -> anyhow::Result<()> {
+    let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);
+    let [client, peer] = [0, 1].map(|nth| ports[nth].address());
+    let _node = start_unit(dir.path(), [&client, &peer], &["--form", "--secure"])?;
+    ensure!(dir.path().join("data/admin.credential").exists());
     Ok(())
 }

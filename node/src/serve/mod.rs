@@ -22,7 +22,7 @@ mod trust;
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,8 +93,10 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let sockets = Sockets::bind(&config).await?;
     let endpoints = sockets.endpoints(&config)?;
     // Not later: joining and electing wait for other machines, for longer than a start may take.
-    if let Err(error) = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]) {
-        tracing::warn!("cannot tell the service manager that the node listens: {error}");
+    // But whoever starts a new cluster needs its admin's file next.
+    let owes_admin = security.trust(|trust| trust.owes_admin);
+    if !owes_admin {
+        tell_ready();
     }
     // From here on whoever calls learns who this is; what it asks for has to wait for the node.
     let door = Door::new(Arc::clone(&security));
@@ -130,12 +132,9 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         node.reach_newest_level(runtime::now() + FORM_MAX).await;
         found::begun(&node.dir);
     }
-    if security.trust(|trust| trust.owes_admin) {
-        node.tasks.spawn(trust::add_admin(
-            Arc::clone(node),
-            endpoints.client.clone(),
-            access.on_formed,
-        ));
+    if owes_admin {
+        let adding = trust::add_admin(Arc::clone(node), endpoints.client.clone(), access.on_formed);
+        node.tasks.spawn(tell_ready_after(adding));
     }
     node.tasks.spawn(trust::follow(Arc::clone(node), servers.handshakes.links.clone()));
     servers.serve_clients(node, sockets.client);
@@ -150,6 +149,22 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     };
     running.stop(servers).await;
     cause.map_or(Ok(()), Err)
+}
+
+fn tell_ready() {
+    if let Err(error) = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]) {
+        tracing::warn!("cannot tell the service manager that the node listens: {error}");
+    }
+}
+
+/// Carries out a step that may need a quorum; the service manager does not wait long for it.
+async fn tell_ready_after(step: impl Future<Output = ()>) {
+    let mut step = pin!(step);
+    let is_done = runtime::until(runtime::now() + FORM_MAX, &mut step).await.is_some();
+    tell_ready();
+    if !is_done {
+        step.await;
+    }
 }
 
 fn open(config: &Config, on_fault: watch::Sender<Option<String>>) -> Result<DataDir, ServeError> {
