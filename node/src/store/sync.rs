@@ -161,7 +161,8 @@ pub fn prove(dir: &Path) -> Result<(), StoreError> {
 /// Writes and flushes a new database; returns how many syncs the flush made.
 fn flush_scratch(path: &Path) -> io::Result<u64> {
     let config = sled::Config::new().path(path).segment_size(1 << 16).flush_every_ms(None);
-    let db = config.open().map_err(io::Error::from)?;
+    // With its default of 1 GiB, sled logs an error in a smaller container.
+    let db = config.cache_capacity(1 << 20).open().map_err(io::Error::from)?;
     let before = CALLS.load(Ordering::SeqCst);
     db.insert(b"proof", b"this row must be synced").map_err(io::Error::from)?;
     db.flush().map_err(io::Error::from)?;
