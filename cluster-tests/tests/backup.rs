@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
+use crate::metrics::Exposition;
 use crate::million::{Memory, load};
 
 /// Ends a test that hangs.
@@ -93,6 +94,13 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
     let is_shown =
         async || run(&cluster, "status").ok()?.stdout.contains("last backup").then_some(());
     cluster.wait("status shows the backup", is_shown).await?;
+    let is_measured = async || {
+        let metrics = Exposition::of(&cluster, 0).await.ok()?;
+        let age = SystemTime::UNIX_EPOCH.elapsed().ok()?.as_secs_f64()
+            - metrics.value("holdfast_last_backup_timestamp_seconds")?;
+        (0.0..LONG.as_secs_f64()).contains(&age).then_some(())
+    };
+    cluster.wait("the metric has its time", is_measured).await?;
 
     let (mut before, mut clusters) = (numbers(&client).await?, vec![taken["cluster_id"].clone()]);
     for _ in 0..2 {

@@ -193,6 +193,9 @@ async fn numbers_belong_to_the_credential_that_opened_them() -> anyhow::Result<(
     let release = request!(ours, ReleaseLockRequest { name: name(), token: grant.token });
     ensure!(owner.call::<v1::ReleaseLockResponse>("v1.Locks/ReleaseLock", release).await?.released);
     audited(&cluster, "owner at 127.0.0.1 calls Acquire for \"a\"").await?;
+    let close = request!(ours, CloseLeaseRequest { lease_id: lease_id });
+    owner.call::<v1::CloseLeaseResponse>("v1.Masters/CloseLease", close).await?;
+    audited(&cluster, &format!("owner at 127.0.0.1 calls CloseLease for lease {lease_id}")).await?;
     cluster.finish().await
 }
 
