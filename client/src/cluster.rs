@@ -270,7 +270,7 @@ impl From<proto::Member> for Member {
 numbered! {
     OpenSessionRequest {}
     OpenSessionResponse {}
-    // Whoever sends these two knows the session's cluster.
+    // Whoever keeps or closes a session knows its cluster.
     KeepSessionRequest {}
     KeepSessionResponse {}
     CloseSessionRequest {}

@@ -62,6 +62,8 @@ mod value;
 use std::future::Future;
 use std::time::Duration;
 
+use holdfast_proto::v1 as proto;
+
 pub use commit::{Commit, CommitError, Conflict, Plan};
 pub use copies::{Collection, Member, Value, Writes};
 pub use key::{KEY_BYTES_MAX, Key, KeyError, Part, Prefix};
@@ -77,7 +79,6 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::locks::LockFence;
 use crate::numbers::numbered;
-use holdfast_proto::v1 as proto;
 
 /// How long a commit may take before it is given up, if it is certain that it was not applied.
 const BUDGET: Duration = Duration::from_millis(250);
