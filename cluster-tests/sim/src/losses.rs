@@ -148,12 +148,10 @@ impl Repair {
                 told = sim::now();
             }
             if let Some(leader) = world.leader() {
-                if leader == id {
-                    return true;
-                }
                 goal = goal.or_else(|| applied(leader));
-                let is_voter = world.voters(leader).contains(&id) && !world.is_changing(leader);
-                if is_voter && !world.is_in_doubt(id) && goal.is_some() && applied(id) >= goal {
+                let has_caught_up = !world.is_in_doubt(id) && goal.is_some() && applied(id) >= goal;
+                // A new node can lead while the cluster still needs all of the voters before it.
+                if has_caught_up && world.settled_voters(leader).contains(&id) {
                     return true;
                 }
             }

@@ -271,7 +271,12 @@ async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(
     let given_up = healed + QUIET_MAX;
     while !matches!(client.write(Command::State(command.clone())).await, Some(Ok(_))) {
         if sim::now() > given_up {
-            return Err(format!("no write since all was healed {QUIET_MAX:?} ago"));
+            let voters = |id| {
+                let changing = if world.is_changing(id) { ", changing" } else { "" };
+                format!("n{id} knows the voters {:?}{changing}", world.voters(id))
+            };
+            let voters = world.ids().into_iter().map(voters).collect::<Vec<_>>().join("; ");
+            return Err(format!("no write since all was healed {QUIET_MAX:?} ago: {voters}"));
         }
     }
     shared.recorder.lock().ended.wrote = Some(sim::now());

@@ -120,6 +120,14 @@ fn nodes_that_move_lose_nothing() {
     nothing_is_violated("simulation: nodes that move", MOVING..MOVING + scale(1000, 50));
 }
 
+// In this seed, a new node leads before the change that makes it a voter is complete.
+#[test]
+fn next_disk_is_lost_only_after_a_replacement() {
+    let seed = MOVING + 594;
+    let outcome = run(&Plan::of(seed, lasts(seed)));
+    assert!(outcome.violations.is_empty(), "{}", complain(seed, &outcome));
+}
+
 #[test]
 fn same_seed_gives_the_same_run() {
     let few = scale(20, 2);

@@ -81,6 +81,16 @@ impl World {
         self.process(id).map_or_else(Vec::new, |process| process.node.raft.voter_ids().collect())
     }
 
+    /// The voters that a node knows to be committed; none while those of before a change count as well.
+    #[must_use]
+    pub fn settled_voters(&self, id: u64) -> Vec<u64> {
+        let Some(process) = self.process(id) else { return Vec::new() };
+        let metrics = process.node.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.committed_membership_config.membership();
+        if is_changing(membership) { Vec::new() } else { membership.voter_ids().collect() }
+    }
+
     /// Whether a node knows of a change of the voters that is not complete.
     #[must_use]
     pub fn is_changing(&self, id: u64) -> bool {

@@ -1,8 +1,9 @@
 //! Nodes that come back elsewhere or on another disk, and members that change, case by case (G1, N5).
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use holdfast_node::sim::{Away, World};
+use holdfast_node::sim::{self, Away, World};
 use holdfast_sim::{story, until};
 
 /// Whether a leader knows where all these nodes are, and is followed by each.
@@ -117,6 +118,27 @@ fn a_change_that_its_leader_has_left_is_completed() {
         world.crash(leader);
         // The three voters of before the change went on counting by themselves as well.
         let is_complete = |id| world.voters(id).contains(&4) && !world.is_changing(id);
+        until("the change is complete", || world.leader().is_some_and(is_complete)).await;
+    });
+}
+
+#[test]
+fn an_unfinished_change_needs_the_voters_of_before() {
+    story(2, async |world| {
+        let is_formed = |id| world.settled_voters(id) == [1, 2];
+        until("n1 leads two voters", || world.leader() == Some(1) && is_formed(1)).await;
+        world.add_machine(3, 1_000_000, |_| {});
+        world.tell(3, &[1, 2]);
+        world.start(3, false).await;
+        until("n1 begins the change", || world.is_changing(1)).await;
+        world.crash(2);
+        until("n3 has heard of the change", || world.is_changing(3)).await;
+        // Two of these three voters answer, which is no majority of the two before.
+        assert_eq!(world.voters(1), [1, 2, 3]);
+        sim::sleep(Duration::from_secs(5)).await;
+        assert!([1, 3].iter().all(|id| !world.settled_voters(*id).contains(&3)));
+        world.start(2, false).await;
+        let is_complete = |id| world.settled_voters(id) == [1, 2, 3];
         until("the change is complete", || world.leader().is_some_and(is_complete)).await;
     });
 }
