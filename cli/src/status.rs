@@ -287,17 +287,23 @@ impl Assessment {
         let verb = if answering.len() == 1 { "answers" } else { "answer" };
         let who = answering.join(", ");
         let mut cause = format!("{} of {count} voters {verb} ({who})", answering.len());
+        let names: Vec<String> = missing.iter().map(|node| node.name()).collect();
         if answering.len() >= self.quorum() {
             cause += "; none of them leads, so an election is under way or they cannot reach each \
                       other";
-            return failure
-                .cause(cause)
-                .help("look again in a second. Nothing is lost; stale reads work with --local.");
+            let mut help = "look again in a second. Stale reads work with --local.".to_owned();
+            if !names.is_empty() {
+                help += &format!(
+                    " If this lasts, bring back {}: an unfinished change of the members also needs a \
+                     majority of the voters before it.",
+                    listed(&names, "and")
+                );
+            }
+            return failure.cause(cause).help(help);
         }
         let away: Vec<String> = missing.iter().map(|node| node.unreachable()).collect();
         cause += &format!("; {}", away.join(", "));
         let needed = self.quorum() - answering.len();
-        let names: Vec<String> = missing.iter().map(|node| node.name()).collect();
         let whom = match needed {
             1 => listed(&names, "or"),
             all if all == names.len() => listed(&names, "and"),
@@ -535,6 +541,13 @@ mod tests {
             plain(&assessment).contains("3 of 3 voters answer (n1, n2, n3); none of them leads")
         );
         assert!(!assessment.is_settled());
+    }
+
+    #[test]
+    fn a_majority_without_a_leader_is_told_who_is_missing() {
+        let said = plain(&assess(&cluster(&[1, 3], 0)));
+        assert!(said.contains("If this lasts, bring back n2: an unfinished change"), "{said}");
+        assert!(!plain(&assess(&cluster(&[1, 2, 3], 0))).contains("bring back"));
     }
 
     #[test]
