@@ -69,7 +69,7 @@ async fn stand<T: Thing>(held: &Held, thing: &T) -> Result<T::Grant, Error> {
 async fn grant<T: Thing>(held: &Held, thing: &T) -> Result<T::Grant, Error> {
     loop {
         // Before asking, so that no grant is missed; and anew if too much was missed.
-        let mut watch = Watch::open_for(held.client(), thing.filter()).await?;
+        let mut watch = Watch::open_for(held.client(), thing.filter(), None).await?;
         loop {
             if let Some(grant) = thing.ask(&held.client(), held.lease.id).await? {
                 return Ok(grant);

@@ -33,8 +33,7 @@ impl LockWatch {
         from_revision: Option<u64>,
     ) -> Result<LockWatch, Error> {
         let what = What::Locks(proto::LockFilter { name: name.unwrap_or_default().to_owned() });
-        let filters = vec![proto::WatchFilter { what: Some(what) }];
-        Watch::open_from(client, filters, from_revision).await.map(LockWatch)
+        Watch::open_for(client, what, from_revision).await.map(LockWatch)
     }
 
     /// See [`Watch::revision`].

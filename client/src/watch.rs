@@ -191,15 +191,16 @@ impl Watch {
         Watch::open_from(client, filters, options.from_revision).await
     }
 
-    /// Opens a watch of these changes from now on, for [`Watch::next_event`].
+    /// Opens a watch of these changes, for [`Watch::next_event`]; from now on without a revision.
     pub(crate) async fn open_for(
         client: Client,
         what: proto::watch_filter::What,
+        from_revision: Option<u64>,
     ) -> Result<Watch, Error> {
-        Watch::open_from(client, vec![proto::WatchFilter { what: Some(what) }], None).await
+        Watch::open_from(client, vec![proto::WatchFilter { what: Some(what) }], from_revision).await
     }
 
-    pub(crate) async fn open_from(
+    async fn open_from(
         client: Client,
         filters: Vec<proto::WatchFilter>,
         from_revision: Option<u64>,

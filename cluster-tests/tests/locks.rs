@@ -15,6 +15,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::stm_cli::first_lines;
+
 /// Ends a test that hangs.
 const LONG: Duration = Duration::from_secs(60);
 const TTL: Duration = Duration::from_secs(2);
@@ -271,6 +273,36 @@ async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::
         ensure!(next(watch).await? == ("job".to_owned(), None));
         ensure!(watch.revision() > holder.1);
     }
+    cluster.finish().await
+}
+
+// L1
+#[tokio::test(flavor = "multi_thread")]
+async fn command_line_watches_locks_when_asked() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Default::default()).await?;
+    let (client, options) = (cluster.client(), LockOptions { ttl: LONG, ..Default::default() });
+    let _other = client.locks().hold("other", &options).await?;
+    let held = client.locks().hold("job", &options).await?;
+    let (lease, fence) = (held.lease().lease().id, held.grant().token);
+    held.release().await?;
+    client.state().get_object_id("later", "Test").await?;
+
+    let endpoints = cluster.endpoints().join(",");
+    let watch = async |args: &[&str], count| {
+        let all = ["watch", "--from-revision", "1", "--endpoints", &endpoints];
+        first_lines(&[&all, args].concat(), count).await
+    };
+    let lines = watch(&["lock/j"], 2).await?;
+    let granted = format!("{fence}  lock/job  slot 0  held by lease {lease}  fence {fence}");
+    ensure!(lines[0] == granted && lines[1].ends_with("  lock/job  slot 0  free"), "{lines:?}");
+    let lines = watch(&["lock", "-o", "jsonl"], 3).await?;
+    let rows: Vec<Value> =
+        lines.iter().map(|line| serde_json::from_str(line)).collect::<Result<_, _>>()?;
+    ensure!(rows[0]["lock"] == "other" && rows[1]["path"] == "lock/job", "{lines:?}");
+    ensure!(rows[1]["fence"].as_str() == Some(&fence.to_string()), "{lines:?}");
+    ensure!(rows[2]["event"] == "lock" && rows[2]["fence"].is_null(), "{lines:?}");
+    let lines = watch(&[], 1).await?;
+    ensure!(lines[0].contains("state/Test/later"), "{lines:?}");
     cluster.finish().await
 }
 

@@ -151,6 +151,21 @@ async fn scripts_are_carried_out_whole() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
+/// Runs a command that does not end by itself, until it has printed so many lines.
+pub(crate) async fn first_lines(args: &[&str], count: usize) -> anyhow::Result<Vec<String>> {
+    let mut running = Command::new(holdfast()?).args(args).stdout(Stdio::piped()).spawn()?;
+    let printed = BufReader::new(running.stdout.take().context("it is piped")?);
+    let read = tokio::task::spawn_blocking(move || {
+        printed.lines().take(count).collect::<Result<Vec<String>, _>>()
+    });
+    let read = tokio::time::timeout(LONG, read).await;
+    running.kill()?;
+    running.wait()?;
+    let lines = read.context("it prints too little")???;
+    ensure!(lines.len() == count, "it has ended after {lines:?}");
+    Ok(lines)
+}
+
 // W1
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_names_the_variables() -> anyhow::Result<()> {
@@ -162,18 +177,8 @@ async fn watch_names_the_variables() -> anyhow::Result<()> {
     stm.prints(&["put", "('account', 7)", "2"], 0)?;
     stm.prints(&["del", "('account', 7)"], 0)?;
 
-    let mut command = Command::new(holdfast()?);
-    command.args(["stm", "watch", "('account',)", "--from-revision", &from, "-o", "jsonl"]);
-    command.args(["--endpoints", &stm.endpoints]).stdout(Stdio::piped());
-    let mut watching = command.spawn()?;
-    let printed = BufReader::new(watching.stdout.take().context("it is piped")?);
-    let read = tokio::task::spawn_blocking(move || {
-        printed.lines().take(3).collect::<Result<Vec<String>, _>>()
-    });
-    let read = tokio::time::timeout(LONG, read).await;
-    watching.kill()?;
-    watching.wait()?;
-    let lines = read.context("it prints nothing")???;
+    let args = ["stm", "watch", "('account',)", "--from-revision", &from, "-o", "jsonl"];
+    let lines = first_lines(&[&args[..], &["--endpoints", &stm.endpoints]].concat(), 3).await?;
     let events: Vec<Value> =
         lines.iter().map(|line| serde_json::from_str(line)).collect::<Result<_, _>>()?;
     ensure!(events.iter().all(|event| event["key"] == "('account', 7)"), "{lines:?}");

@@ -83,7 +83,8 @@ pub(crate) struct WatchArgs {
     /// Which cluster, how long and in which namespace.
     #[command(flatten)]
     pub(crate) call: CallArgs,
-    /// Only paths with this prefix: state/CLASS/OBJECT/KEY, changesource/NAME, master/NAME or stm/KEY
+    /// Only paths with this prefix: state/CLASS/OBJECT/KEY, changesource/NAME, master/NAME, stm/KEY, object/ID
+    /// or lock/NAME [default: all but locks]
     pub(crate) prefix: Option<String>,
     /// Start at this revision instead of now
     #[arg(long, value_name = "N")]

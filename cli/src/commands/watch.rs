@@ -3,11 +3,14 @@
 //! The model: every change has a path, `state/CLASS/OBJECT/KEY`, `changesource/NAME`, `master/NAME`,
 //! `stm/KEY` or `object/ID`. A watch shows the changes whose paths begin with a text. The cluster filters by
 //! kind; the rest is done here, as events name objects by their ids.
+//!
+//! Locks, `lock/NAME`, are shown only when the text asks for them: scripts that read all changes may know no
+//! such lines.
 
 use std::collections::HashMap;
 
 use holdfast_client::stm::Key;
-use holdfast_client::{Change, Event, WatchFilter, WatchOptions};
+use holdfast_client::{Change, Event, LockChange, WatchFilter, WatchOptions};
 use serde_json::{Value, json};
 
 use crate::args::WatchArgs;
@@ -16,6 +19,9 @@ use crate::connect::Connection;
 use crate::errors::{Failure, Outcome};
 use crate::names::ObjectName;
 use crate::output::{Format, Output, bytes_json, bytes_line, one_line, print_line};
+
+/// What the paths of locks begin with.
+const LOCK: &str = "lock/";
 
 /// Carries out `holdfast watch`.
 pub(crate) async fn run(args: &WatchArgs, output: Output) -> Outcome<Exit> {
@@ -31,11 +37,14 @@ pub(crate) async fn watch(
     from_revision: Option<u64>,
     output: Output,
 ) -> Outcome<Exit> {
+    if !prefix.is_empty() && is_about(prefix, LOCK) {
+        return follow_locks(connection, prefix, from_revision, output).await;
+    }
     let filters = filters(prefix);
     if filters.is_empty() {
         let what = format!("no path begins with {prefix}");
         return Err(Failure::new(Code::Usage, what).help(
-            "paths are state/CLASS/OBJECT/KEY, changesource/NAME, master/NAME, stm/KEY and object/ID",
+            "paths are state/CLASS/OBJECT/KEY, changesource/NAME, master/NAME, stm/KEY, object/ID and lock/NAME",
         ));
     }
     let options = WatchOptions { from_revision, filters };
@@ -66,13 +75,55 @@ pub(crate) async fn follow(
         }
         let path = path(&change.event, &names);
         if is_wanted(&path) {
-            match output.format {
-                Format::Text => print_line(&text(&change, &path)),
-                // A stream is one object a line, whichever JSON was asked for.
-                Format::Json | Format::Jsonl => print_line(&json(&change, &path).to_string()),
-            }
+            let Change { revision, event } = &change;
+            print_line(&line(output.format, *revision, &path, || text(event), || json(event)));
         }
     }
+}
+
+/// Prints the grants and releases of the locks whose paths begin with `prefix`.
+async fn follow_locks(
+    connection: &Connection,
+    prefix: &str,
+    from_revision: Option<u64>,
+    output: Output,
+) -> Outcome<Exit> {
+    let mut watch = connection.call(connection.client.locks().watch(None, from_revision)).await?;
+    output.note(&format!("watching {prefix} from revision {}", watch.revision() + 1));
+    loop {
+        let change = connection.ok(watch.next().await).await?;
+        let path = format!("{LOCK}{}", change.name);
+        if path.starts_with(prefix) {
+            let (text, json) = (|| lock_text(&change), || lock_json(&change));
+            print_line(&line(output.format, change.revision, &path, text, json));
+        }
+    }
+}
+
+/// The line of a change, from what has happened as text or as JSON.
+fn line(
+    format: Format,
+    revision: u64,
+    path: &str,
+    text: impl FnOnce() -> String,
+    json: impl FnOnce() -> Value,
+) -> String {
+    match format {
+        Format::Text => format!("{revision}  {}  {}", one_line(path), text()),
+        // A stream is one object a line, whichever JSON was asked for.
+        Format::Json | Format::Jsonl => {
+            let mut row = json();
+            row["schema"] = json!("holdfast.watch/v1");
+            row["revision"] = json!(revision.to_string());
+            row["path"] = json!(path);
+            row.to_string()
+        }
+    }
+}
+
+/// Whether a path that begins with `prefix` can be of this kind.
+fn is_about(prefix: &str, kind: &str) -> bool {
+    kind.starts_with(prefix) || prefix.starts_with(kind)
 }
 
 fn spelt(prefix: &str) -> &str {
@@ -89,8 +140,7 @@ fn filters(prefix: &str) -> Vec<WatchFilter> {
         ("object/", WatchFilter::StoredObject(None)),
         ("stm/", WatchFilter::Variable(Vec::new())),
     ];
-    let is_about = |kind: &str| kind.starts_with(prefix) || prefix.starts_with(kind);
-    kinds.into_iter().filter(|(kind, _)| is_about(kind)).map(|(_, filter)| filter).collect()
+    kinds.into_iter().filter(|(kind, _)| is_about(prefix, kind)).map(|(_, filter)| filter).collect()
 }
 
 fn path(event: &Event, names: &HashMap<i64, ObjectName>) -> String {
@@ -112,8 +162,8 @@ fn path(event: &Event, names: &HashMap<i64, ObjectName>) -> String {
     }
 }
 
-fn text(change: &Change, path: &str) -> String {
-    let what = match &change.event {
+fn text(event: &Event) -> String {
+    match event {
         Event::ObjectCreated { object, .. } => format!("created  id {object}"),
         Event::StatePut { value, .. } => format!("= {}", bytes_line(value)),
         Event::StateDeleted { .. } => "deleted".to_owned(),
@@ -137,12 +187,11 @@ fn text(change: &Change, path: &str) -> String {
         Event::StoredObject { mod_revision: None, .. } => "removed".to_owned(),
         Event::Variable { version: Some(version), .. } => format!("version {version}"),
         Event::Variable { version: None, .. } => "deleted".to_owned(),
-    };
-    format!("{}  {}  {what}", change.revision, one_line(path))
+    }
 }
 
-fn json(change: &Change, path: &str) -> Value {
-    let mut row = match &change.event {
+fn json(event: &Event) -> Value {
+    match event {
         Event::ObjectCreated { object, .. } => {
             json!({ "event": "object-created", "id": object.to_string() })
         }
@@ -183,11 +232,24 @@ fn json(change: &Change, path: &str) -> Value {
             "key": Key::from_bytes(key).to_string(),
             "version": version.map(|version| version.to_string()),
         }),
-    };
-    row["schema"] = json!("holdfast.watch/v1");
-    row["revision"] = json!(change.revision.to_string());
-    row["path"] = json!(path);
-    row
+    }
+}
+
+fn lock_text(LockChange { slot, holder, .. }: &LockChange) -> String {
+    match holder {
+        Some((lease, token)) => format!("slot {slot}  held by lease {lease}  fence {token}"),
+        None => format!("slot {slot}  free"),
+    }
+}
+
+fn lock_json(LockChange { name, slot, holder, .. }: &LockChange) -> Value {
+    json!({
+        "event": "lock",
+        "lock": name,
+        "slot_number": slot,
+        "lease": holder.map(|(lease, _)| lease.to_string()),
+        "fence": holder.map(|(_, token)| token.to_string()),
+    })
 }
 
 #[cfg(test)]
@@ -200,9 +262,9 @@ mod tests {
     }
 
     fn lines(event: Event) -> (String, String) {
-        let change = Change { revision: 12, event };
-        let path = path(&change.event, &names());
-        (text(&change, &path), json(&change, &path).to_string())
+        let path = path(&event, &names());
+        let line = |format| line(format, 12, &path, || text(&event), || json(&event));
+        (line(Format::Text), line(Format::Jsonl))
     }
 
     #[test]
