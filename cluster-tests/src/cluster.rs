@@ -167,6 +167,18 @@ impl Cluster {
         self.written_everywhere().await
     }
 
+    /// Kills all nodes but one, the leader last, so that the one is never elected. Returns the others.
+    ///
+    /// # Errors
+    /// As [`Cluster::leader`].
+    pub async fn leave_alone(&self, index: usize) -> anyhow::Result<Vec<usize>> {
+        let leader = self.leader().await?;
+        let mut others: Vec<usize> = (0..self.size()).filter(|other| *other != index).collect();
+        others.sort_by_key(|other| *other == leader);
+        others.iter().for_each(|other| self.kill(*other));
+        Ok(others)
+    }
+
     /// Writes something, and waits until every node that runs has applied that write.
     ///
     /// # Errors
@@ -185,6 +197,19 @@ impl Cluster {
             .await?;
         }
         Ok(())
+    }
+
+    /// Waits until a node has installed a snapshot, and returns how many. A snapshot is counted only some time
+    /// after its state can be read.
+    ///
+    /// # Errors
+    /// As [`Cluster::settled`].
+    pub async fn snapshots_installed(&self, index: usize) -> anyhow::Result<u64> {
+        self.wait(&format!("n{} has installed a snapshot", index + 1), || async {
+            let installed = self.status(index).await.ok()?.snapshots_installed;
+            (installed > 0).then_some(installed)
+        })
+        .await
     }
 
     /// How many nodes there are, running or not.

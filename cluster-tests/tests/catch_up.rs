@@ -20,7 +20,7 @@ const WRITE_MAX: Duration = Duration::from_secs(1);
 // N3
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_was_away_comes_back_from_the_log() -> anyhow::Result<()> {
-    let cluster = Arc::new(small_logs().await?);
+    let cluster = Arc::new(Cluster::start_three().await?);
     let away = cluster.follower().await?;
     let leader = cluster.leader().await?;
     let writer = Writer::start(&cluster).await?;
@@ -57,10 +57,10 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     cluster.start_node(away)?;
     cluster.settled().await?;
     let took = started.elapsed();
-    let status = cluster.status(away).await?;
-    ensure!(status.snapshots_installed >= 1, "no snapshot was installed: {status:?}");
+    cluster.snapshots_installed(away).await?;
     let leader = cluster.leader().await?;
-    ensure!(cluster.status(leader).await?.snapshots_sent >= 1, "and none was sent");
+    let is_sent = async || (cluster.status(leader).await.ok()?.snapshots_sent > 0).then_some(());
+    cluster.wait("the leader has counted it", is_sent).await?;
     writer.stop("a node came back from a snapshot").await?;
     report("node back from a snapshot", format!("{:.2} s", took.as_secs_f64()));
 

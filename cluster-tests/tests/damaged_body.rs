@@ -137,12 +137,14 @@ async fn a_damaged_body_does_not_travel_in_a_snapshot() -> anyhow::Result<()> {
     let state = client.state();
     let object = state.get_object_id("snapshots", "Test").await?;
     cluster
-        .wait("the log does not go back to its beginning", || async {
+        .wait("no log goes back to its beginning", || async {
             for value in 0..20_u8 {
                 state.set(object, "key", format!("{value}")).await.ok()?;
             }
-            let status = cluster.status(hit).await.ok()?;
-            (status.purged_index > 0).then_some(())
+            for index in 0..3 {
+                (cluster.status(index).await.ok()?.purged_index > 0).then_some(())?;
+            }
+            Some(())
         })
         .await?;
     client.cluster().move_lead(Some(number(hit))).await?;

@@ -46,8 +46,8 @@ async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<(
         if !owner.seen().contains(&Event::Attached) {
             owner.next("attached", WAIT_MAX, attached_event).await?;
         }
-        owner.kill();
         let killed = BootTime::now();
+        owner.kill();
         let granted = tokio::time::timeout(WAIT_MAX, heir.await_claim(source)).await;
         took.push(BootTime::now().since(killed));
         let token = granted.context("the heir is granted it")??;
@@ -55,7 +55,7 @@ async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<(
     }
     let took = Percentiles::of(took);
     report("kill -9 of a holder with 1 s of grace and a 60 s lease: to the heir's grant", &took);
-    // The kill is stamped when the process has been waited for, a moment after its connection broke.
+    // The grace runs on the cluster's clock, which is not ours.
     ensure!(took.best() + millis(50) >= GRACE, "{took}: the grace was cut short");
     ensure!(took.worst() <= GRACE + bound(TAKE_OVER_MAX), "{took}");
     cluster.finish().await

@@ -51,6 +51,9 @@ async fn health_and_readyz_agree_for_every_service() -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let left = cluster.follower().await?;
     let mut health = health(&cluster, left).await?;
+    // A watch begins with the last look that the node took, perhaps before it had heard from the leader.
+    let mut first = health.watch(of("")).await?.into_inner();
+    while next(&mut first).await? != ServingStatus::Serving {}
     let mut watches = Vec::new();
     for service in SERVICES {
         let status = health.check(of(service)).await?.into_inner().status();
@@ -59,8 +62,7 @@ async fn health_and_readyz_agree_for_every_service() -> anyhow::Result<()> {
         ensure!(next(&mut watch).await? == ServingStatus::Serving, "{service:?}");
         watches.push(watch);
     }
-    let others: Vec<usize> = (0..3).filter(|index| *index != left).collect();
-    others.iter().for_each(|index| cluster.kill(*index));
+    let others = cluster.leave_alone(left).await?;
     for watch in &mut watches {
         ensure!(next(watch).await? == ServingStatus::NotServing);
     }

@@ -50,10 +50,7 @@ impl Left {
         let object = sessions[0].object("held", "Test").await?;
         let session = sessions.pop().context("there are two")?;
         let channel = connect(&cluster, node).await?;
-        let away: Vec<usize> = (0..3).filter(|index| *index != node).collect();
-        for index in &away {
-            cluster.kill(*index);
-        }
+        let away = cluster.leave_alone(node).await?;
         cluster
             .wait("the leader is lost", || async {
                 let page = http::get(&cluster.endpoint(node), "/readyz").await.ok()?;

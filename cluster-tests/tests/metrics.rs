@@ -11,6 +11,9 @@ use tonic::transport::Channel;
 
 use crate::raw::Raw;
 
+/// How many writes of [`do_something`] change the state, at least.
+const WRITES_MIN: f64 = 16.0;
+
 /// What one node shows at one moment.
 pub(crate) struct Exposition {
     kind: String,
@@ -46,8 +49,15 @@ impl Exposition {
         self.samples.get(name).copied()
     }
 
+    /// The value of a sample that must be there, by its name behind `holdfast_`.
     fn known(&self, name: &str) -> anyhow::Result<f64> {
-        self.value(name).with_context(|| format!("no {name} in\n{}", self.text))
+        self.value(&format!("holdfast_{name}"))
+            .with_context(|| format!("no {name} in\n{}", self.text))
+    }
+
+    /// How much higher a sample is than it was.
+    fn since(&self, before: &Exposition, name: &str) -> anyhow::Result<f64> {
+        Ok(self.known(name)? - before.known(name)?)
     }
 }
 
@@ -139,32 +149,35 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
     do_something(&mut raw[0]).await?;
     let endpoint = format!("http://{}", cluster.endpoint(leader));
     let mut watch = WatchClient::new(Channel::from_shared(endpoint)?.connect().await?);
-    let watched = watch.watch(v1::WatchRequest::default()).await?;
+    let mut watched = watch.watch(v1::WatchRequest::default()).await?;
+    watched.get_mut().message().await?.context("the watch begins")?;
     let after = Exposition::of(&cluster, leader).await?;
 
     let status = cluster.status(leader).await?;
-    let now = |name: &str| after.known(&format!("holdfast_{name}"));
-    let rose = |name: &str| -> anyhow::Result<f64> {
-        let name = format!("holdfast_{name}");
-        Ok(after.known(&name)? - before.known(&name)?)
-    };
+    let now = |name: &str| after.known(name);
+    let rose = |name: &str| after.since(&before, name);
     // An object, ten values, a master twice, a source, a claim, a place in its queue and an upload.
-    ensure!(rose(r#"writes_total{outcome="applied"}"#)? == 17.0, "{}", after.text);
-    ensure!(rose(r#"writes_total{outcome="refused"}"#)? == 1.0, "{}", after.text);
-    ensure!(rose("write_duration_seconds_count")? == 18.0, "{}", after.text);
-    ensure!(rose(r#"reads_total{outcome="linearizable"}"#)? >= 1.0, "{}", after.text);
-    ensure!(rose("requests_proposed_total")? >= 16.0, "{}", after.text);
-    let entries = rose("entries_proposed_total")?;
-    ensure!(entries >= 16.0, "one after the other: {entries} entries");
-    ensure!(rose("log_sync_entries_sum")? >= entries, "{}", after.text);
-    ensure!(rose("log_sync_duration_seconds_count")? >= 16.0, "{}", after.text);
-    ensure!(rose("log_sync_duration_seconds_sum")? > 0.0, "{}", after.text);
-    ensure!(rose("syncs_total")? >= 16.0, "{}", after.text);
-    for index in ["raft_last_log_index", "raft_committed_index", "raft_applied_index"] {
-        ensure!(rose(index)? >= entries, "{index}\n{}", after.text);
+    for (name, count) in [
+        (r#"writes_total{outcome="applied"}"#, 17.0),
+        (r#"writes_total{outcome="refused"}"#, 1.0),
+        ("write_duration_seconds_count", 18.0),
+    ] {
+        ensure!(rose(name)? == count, "{name} rose by {}, not by {count}", rose(name)?);
     }
-    ensure!(rose("state_revision")? >= 16.0 && rose("state_rows")? > 0.0, "{}", after.text);
-    ensure!(rose("state_bytes")? > 100.0 && rose("cluster_clock_seconds")? > 0.0);
+    for (name, least) in [
+        (r#"reads_total{outcome="linearizable"}"#, 1.0),
+        ("requests_proposed_total", WRITES_MIN),
+        ("entries_proposed_total", WRITES_MIN),
+        ("raft_last_log_index", WRITES_MIN),
+        ("raft_committed_index", WRITES_MIN),
+        ("raft_applied_index", WRITES_MIN),
+        ("state_revision", WRITES_MIN),
+        ("state_rows", 1.0),
+        ("state_bytes", 100.0),
+        ("cluster_clock_seconds", f64::MIN_POSITIVE),
+    ] {
+        ensure!(rose(name)? >= least, "{name} rose by {}, less than {least}", rose(name)?);
+    }
     let exactly = [
         ("ready", 1.0),
         ("raft_is_leader", 1.0),
@@ -202,5 +215,28 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
             (now.value("holdfast_watches") == Some(0.0)).then_some(())
         })
         .await?;
+    cluster.finish().await
+}
+
+// On one node: among three, the others are a quorum, and may be ahead of the leader's own syncs.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_write_in_turn_counts_as_a_sync() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Default::default()).await?;
+    let state = cluster.client().state();
+    let object = state.get_object_id("demo", "Test").await?;
+    let before = Exposition::of(&cluster, 0).await?;
+    for number in 0..10 {
+        ensure!(state.set(object, "number", number.to_string()).await?.written);
+    }
+    let after = Exposition::of(&cluster, 0).await?;
+    for (name, least) in [
+        ("log_sync_entries_sum", 10.0),
+        ("log_sync_duration_seconds_count", 10.0),
+        ("log_sync_duration_seconds_sum", f64::MIN_POSITIVE),
+        ("syncs_total", 10.0),
+    ] {
+        let rose = after.since(&before, name)?;
+        ensure!(rose >= least, "{name} rose by {rose}, less than {least}");
+    }
     cluster.finish().await
 }

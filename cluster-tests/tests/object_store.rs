@@ -347,8 +347,7 @@ async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
         .await?;
     cluster.start_node(behind)?;
     cluster.settled().await?;
-    let status = cluster.status(behind).await?;
-    ensure!(status.snapshots_installed > 0, "no snapshot was installed: {status:?}");
+    cluster.snapshots_installed(behind).await?;
     let id = u64::try_from(behind + 1)?;
     cluster.client().cluster().move_lead(Some(id)).await?;
     cluster

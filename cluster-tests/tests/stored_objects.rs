@@ -401,8 +401,7 @@ async fn bodies_outlive_restarts_and_come_with_snapshots() -> anyhow::Result<()>
     }
     cluster.start_node(away)?;
     cluster.settled().await?;
-    let status = cluster.status(away).await?;
-    ensure!(status.snapshots_installed >= 1, "no snapshot was installed: {status:?}");
+    cluster.snapshots_installed(away).await?;
     let ids: Vec<u64> = (first..first + 300).collect();
     let expected = |loaded: &BTreeMap<u64, Loaded>| {
         let small =

@@ -52,9 +52,11 @@ fn on_all(site: &Site, commands: &str) -> anyhow::Result<()> {
 fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()> {
     machines::test(3, async |site| {
         start(site, |_| Vec::new()).await?;
-        let keys = write(&site.client(), "before", 50).await?;
         let (survivor, _) = leader(site).await?;
         let others = || site.machines().iter().filter(|other| other.number() != survivor.number());
+        // Otherwise the others could acknowledge a write before the survivor has it on disk.
+        others().take(1).for_each(|machine| machine.kill());
+        let keys = write(&site.client(), "before", 50).await?;
         site.machines().iter().for_each(|machine| machine.kill());
         let (new, old) = (survivor.data_dir(), survivor.data_dir().with_extension("old"));
         std::fs::rename(&new, &old)?;

@@ -90,7 +90,9 @@ async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
     cluster.written_everywhere().await?;
     cluster.use_credential(ci.path())?;
     let (dir, old) = (cluster.data_dir(0), cluster.dir().join("old"));
-    cluster.kill(0);
+    // A node may have applied what it has not written yet.
+    cluster.term(0)?;
+    cluster.wait_end(0, Duration::from_secs(30)).await?;
     std::fs::rename(&dir, &old)?;
     let recover = ["recover", text(&old), "--into", text(&dir)];
     let blind = holdfast_cluster_tests::serve_until_end(&recover, &[], Duration::from_secs(30))?;
