@@ -14,7 +14,8 @@
 //! - *Definitely not applied* is reported only if every copy that was handed to a connection got a
 //!   definite answer, or if the refusal of one holds for all of them ([`Reach`]). A copy counts as
 //!   sent from the moment it is handed over, whether or not a byte of it left.
-//! - Nothing is sent after the deadline, nor after a refusal while copies are still in the air.
+//! - Nothing is sent after the deadline, nor after a refusal while copies are still in the air. Shortly
+//!   before the deadline, a write is sent only if a copy of it was lost.
 //! - A call that belongs to one cluster ends when the client changes over to another one: refused as
 //!   `OTHER_CLUSTER` if it certainly changed nothing, else with an unknown outcome.
 
@@ -46,6 +47,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(400);
 /// of that while there is no leader, and the rest is for their word that it was not carried out: too
 /// late, that leaves the outcome unknown.
 const FIRST_SHARE: f64 = 0.8;
+/// The end of a run in which a node's no to a copy might not come back any more, which would turn
+/// *definitely not applied* into *unknown*: this share of the run, and at most `CLOSING_MAX`.
+const CLOSING_SHARE: f64 = 0.1;
+const CLOSING_MAX: Duration = Duration::from_millis(100);
 
 /// What is said of a node whose answer is not enough.
 const STRAY: &str = "answered, but another copy of the write may still be in flight";
@@ -115,6 +120,7 @@ pub(crate) async fn run_again<C: Call>(
         Run::First => deadline.at_most(deadline.remaining().mul_f64(FIRST_SHARE)),
         Run::Only | Run::Further => deadline,
     };
+    let closing = carried_out_by.remaining().mul_f64(CLOSING_SHARE).min(CLOSING_MAX);
     if let Some(faults) = pool.faults() {
         progress.note_faults(faults);
         return Err(progress.give_up());
@@ -129,7 +135,8 @@ pub(crate) async fn run_again<C: Call>(
             return Err(progress.give_up());
         }
         let mut pause = None;
-        let may_send = progress.may_send() && !carried_out_by.has_passed();
+        let kept = if progress.may_end_not_applied() { closing } else { Duration::ZERO };
+        let may_send = progress.may_send() && carried_out_by.remaining() > kept;
         if flights.len() < hedge.copies && may_send {
             match round.next(pool) {
                 Some(endpoint) => {
@@ -288,6 +295,11 @@ impl<'a, R: Headed> Progress<'a, R> {
     fn trusts_nobody(&self) -> bool {
         let is_untrusted = |address: &Arc<str>| self.pool.at(address).is_untrusted();
         self.undecided() == 0 && !self.attempts.is_empty() && self.attempts.keys().all(is_untrusted)
+    }
+
+    /// Whether it is a write or a change of which no copy was lost.
+    fn may_end_not_applied(&self) -> bool {
+        self.kind != Kind::Read && self.lost == 0
     }
 
     /// After a refusal the copies in the air come first.

@@ -66,6 +66,26 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
     assert!(seen[1..].iter().all(|copy| copy.is_resent()));
 }
 
+// G5: the no to a copy that is sent just before the deadline would come too late.
+#[tokio::test]
+async fn late_no_is_not_followed_by_another_copy() {
+    let (node, gate) = (Node::start(1).await, Gate::closed());
+    let (no_leader, held) = (node.no_leader(), gate.clone());
+    node.script(move |seen| match seen.call {
+        "set_state" => Action::Wait(held.clone(), Box::new(Action::fail(no_leader.clone()))),
+        _ => Action::Default,
+    });
+    let state = client(&[&node]).with_timeout(Duration::from_millis(1500)).state();
+    let hold = async {
+        let told = node.await_seen("set_state", 1).await[0].timeout;
+        tokio::time::sleep(told - Duration::from_millis(90)).await;
+        gate.open();
+    };
+    let (written, ()) = tokio::join!(in_time(state.set(1, "key", "value")), hold);
+    written.expect_err("no leader");
+    assert_eq!(node.seen("set_state").len(), 1);
+}
+
 // G5: a status that is not Holdfast's own says nothing, whatever its code.
 #[tokio::test]
 async fn foreign_status_is_not_a_definite_answer() {

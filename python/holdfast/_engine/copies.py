@@ -14,7 +14,8 @@ Invariants:
 - *Definitely not applied* is reported only if every copy that was handed to a connection got a
   definite answer, or if the refusal of one holds for all of them (``Reach``). A copy counts as sent
   from the moment it is handed over, whether or not a byte of it left.
-- Nothing is sent after the deadline, nor after a refusal while copies are still in the air.
+- Nothing is sent after the deadline, nor after a refusal while copies are still in the air. Shortly
+  before the deadline, a write is sent only if a copy of it was lost.
 - A call that belongs to one cluster ends when the client changes over to another one: refused if it
   certainly changed nothing, else with an unknown outcome.
 """
@@ -67,6 +68,11 @@ _FIRST_SHARE = 0.8
 """In how much of a first run's time nodes may carry copies out. They hold a copy until nearly the
 end of that while there is no leader, and the rest is for their word that it was not carried out:
 too late, that leaves the outcome unknown."""
+_CLOSING_SHARE = 0.1
+"""The end of a run in which a node's no to a copy might not come back any more, which would turn
+*definitely not applied* into *unknown*: this share of the run."""
+_CLOSING_MAX = 0.1
+"""Longest such end, in seconds."""
 _STRAY = "answered, but another copy of the write may still be on its way"
 
 R = TypeVar("R")
@@ -170,6 +176,7 @@ class _Copies(Generic[R]):
         self._carried_out_by = deadline
         if nth == Run.FIRST:
             self._carried_out_by = deadline.at_most(deadline.remaining() * _FIRST_SHARE)
+        self._closing = min(self._carried_out_by.remaining() * _CLOSING_SHARE, _CLOSING_MAX)
         self._progress = _Progress(pool, plan, is_further=nth == Run.FURTHER)
         self._round = _Round(pool)
         self._hedge = _Hedge(deadline, is_allowed=nth != Run.FIRST)
@@ -232,7 +239,8 @@ class _Copies(Generic[R]):
     def _send_copies(self) -> _Pause | None:
         """Sends as many copies as may be in the air; the pause to make if there is no endpoint."""
         while len(self._flights) < self._hedge.copies and self._progress.may_send:
-            if self._carried_out_by.has_passed():
+            kept = self._closing if self._progress.may_end_not_applied else 0.0
+            if self._carried_out_by.remaining() <= kept:
                 return None
             endpoint = self._round.next(self._flights)
             if endpoint is None:
@@ -307,6 +315,11 @@ class _Progress(Generic[R]):
     def _undecided(self) -> int:
         """Copies that may have been applied: lost, or still in the air."""
         return self.sent - self._definite
+
+    @property
+    def may_end_not_applied(self) -> bool:
+        """Whether it is a write of which no copy was lost."""
+        return self._kind != Kind.READ and self._lost == 0
 
     @property
     def may_send(self) -> bool:

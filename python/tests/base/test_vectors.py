@@ -10,6 +10,7 @@ import socket
 import socketserver
 import struct
 import threading
+import time
 
 import pytest
 from h2.events import DataReceived, RequestReceived
@@ -55,6 +56,7 @@ class Connection(socketserver.BaseRequestHandler):
         if call in (calls.SET_STATE, calls.GET_STATE):
             fate = fates[min(len(seen), len(fates) - 1)]
             seen.append(call.request.FromString(message))
+            time.sleep(max(0.0, self.server.holds_until - time.monotonic()))
         if call is None:
             self.fail(stream, rpc.UNIMPLEMENTED)
         elif fate == "answer":
@@ -77,7 +79,7 @@ class Connection(socketserver.BaseRequestHandler):
 @pytest.fixture
 def node(script):
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Connection) as node:
-        node.fates, node.seen = script["fates"], []
+        node.fates, node.seen, node.holds_until = script["fates"], [], 0.0
         threading.Thread(target=node.serve_forever, args=(0.01,), daemon=True).start()
         yield node
         node.shutdown()
@@ -98,3 +100,14 @@ def test_script_ends_in_its_outcome(script, node):
     assert len(node.seen) == copies if copies else len(node.seen) >= len(script["fates"])
     for nth, copy in enumerate(node.seen if is_write else []):
         assert (copy.context.session_id, copy.context.seq, copy.context.resent) == (100, 1, nth > 0)
+
+
+# The no to a copy that is sent just before the deadline would come too late.
+@pytest.mark.parametrize("script", [{"fates": ["answer", "no leader"]}], ids=["held"])
+def test_late_no_is_not_followed_by_another_copy(node):
+    with Client(f"127.0.0.1:{node.server_address[1]}", deadline=1.5) as client:
+        client.state.set(1, "key", b"opens the session")
+        node.holds_until = time.monotonic() + 1.5 - 0.09
+        with pytest.raises((NotApplied, OutcomeUnknown)):
+            client.state.set(1, "key", b"value")
+    assert len(node.seen) == 2
