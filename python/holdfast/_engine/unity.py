@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from holdfast._engine.endpoint import Endpoint
     from holdfast._engine.pool import Pool
 
-_WAIT_MIN = 0.05
-"""Shortest time that the other endpoints have to answer, in seconds: some round trips within a
-site, connecting included."""
+_WAIT_MIN = 0.25
+"""Shortest time that the other endpoints have to answer, in seconds: what a busy machine takes,
+connecting included."""
 _WAIT_MAX = 1.0
 """Longest time."""
 _AGAIN_AFTER = 1.0
