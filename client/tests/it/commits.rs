@@ -75,6 +75,8 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let no_leader = node.no_leader();
     script(&node, |_| true, move || Action::fail(no_leader.clone()));
     let client = client(&[&node]);
+    // Opening the session would count against the budget.
+    client.state().set(1, "key", "value").await?;
     let mut x = changed(&client, 7).await?;
     let began = Instant::now();
     let error = in_time(x.commit()).await.expect_err("there is no leader");

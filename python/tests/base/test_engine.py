@@ -22,7 +22,7 @@ from holdfast._engine.session import UNDECIDED_MAX, Session
 from holdfast._wire import calls, state_pb2
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
 from holdfast._wire.state_pb2 import SetStateResponse
-from tests.support.cluster import wait_until
+from tests.support.cluster import wait_until, wait_until_disconnected
 from tests.support.fork import in_child
 from tests.support.proxy import Flow
 from tests.support.scale import bound, report, scale, summary
@@ -190,6 +190,7 @@ def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
     client.state.set(object_id, "key", b"1")
     for proxy in hidden_cluster.proxies:
         proxy.refuse()
+    wait_until_disconnected(client)
     request = _set(object_id, "key", b"2", client.namespace)
     pending = client.engine.begin(calls.SET_STATE, request).result()
     began = time.monotonic()

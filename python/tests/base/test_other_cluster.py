@@ -13,7 +13,7 @@ from holdfast._wire import calls, state_pb2
 from holdfast.errors import Header
 from holdfast.instance import Instance
 from holdfast.lease import Loss
-from tests.support.cluster import wait_until
+from tests.support.cluster import wait_until, wait_until_disconnected
 from tests.support.fork import in_child
 from tests.support.place import give_out
 from tests.support.proxy import Flow
@@ -147,6 +147,7 @@ def test_write_that_never_was_sent_is_carried_out_in_the_new_cluster(place):
         session = client.engine.runtime.sessions._current
         for proxy in place.proxies:
             proxy.refuse()
+        wait_until_disconnected(client)
         request = state_pb2.GetObjectIdRequest(
             namespace=place.namespace, name="late", class_name="A"
         )
@@ -244,6 +245,7 @@ def test_client_waits_for_its_cluster_beside_another_one(place, cluster):
         before = client.engine.runtime.pool.cluster
         for proxy in own:
             proxy.refuse()
+        wait_until_disconnected(client)
         other.lead_to(cluster.endpoints[2])
         other.listen()
         with pytest.raises(NotApplied, match="belongs to cluster") as refused:

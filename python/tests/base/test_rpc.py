@@ -12,7 +12,6 @@ from hyperframe.frame import DataFrame, RstStreamFrame
 
 from holdfast._engine import rpc
 from holdfast._engine.h2_client import STREAM_WINDOW_BYTES
-from tests.support.cluster import wait_until
 from tests.support.scale import scale
 from tests.support.tls import TOKEN
 
@@ -194,12 +193,10 @@ def test_responses_that_nobody_asks_for_take_room(pair):
     # What has not come in full is no message yet; those that are read make room for the others.
     for _ in range(4):
         received = messages.receive()
-        wait_until(
-            lambda received=received: received.done() or (pair.peer.read() and send_more()),
-            "a message is here",
-        )
-        assert received.result() == message
-    wait_until(lambda: not sending or (pair.peer.read() and send_more()), "all is sent")
+        while sending and not received.done():
+            pair.peer.read()
+            send_more()
+        assert received.result(SECONDS) == message
     messages.cancel()
     pair.peer.await_event(StreamReset)
 

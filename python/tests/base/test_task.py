@@ -151,7 +151,7 @@ def test_mailbox_hands_out_in_order_and_waits_for_a_time():
 
 def test_timers_go_off_in_order_unless_they_are_cancelled():
     here, fired = loop.here(), []
-    timers = [here.call_later(n / 1000, lambda n=n: fired.append(n)) for n in (30, 10, 20)]
+    timers = [here.call_later(n / 50, lambda n=n: fired.append(n)) for n in (30, 10, 20)]
     timers[2].cancel()
     wait_until(lambda: len(fired) == 2, "two have gone off")
     assert fired == [10, 30]

@@ -83,8 +83,12 @@ def test_two_masters_with_the_plugin(masters, cluster, repository):
     second.start().wait_running()
     for master, other in ((first, second), (second, first)):
         master.wait_log(SHARED, within=bound(3 * HEARTBEAT))
-        assert str(other.path) in idle(cluster, master)
-    assert owners(cluster) == []
+
+        def names_the_other(master=master, other=other):
+            return str(other.path) in (idle(cluster, master) or "")
+
+        wait_until(names_the_other, 10, "the cluster is not told why a master is idle")
+    wait_until(lambda: not owners(cluster), 10, "a master still owns something")
     assert is_polled_once(masters, repository)
 
 

@@ -310,13 +310,13 @@ def test_commit_without_a_leader_is_busy_within_its_budget(
     with hidden_cluster.client(namespace=namespace, deadline=10.0) as client:
         copy = Store(client, budget=budget).usevar("x")
         commit_certainly(copy)
-        left = (hidden_cluster.leader() + 1) % 3
-        for node, proxy in enumerate(hidden_cluster.proxies):
-            if node == left:
-                proxy.delay = 0.01
-            else:
-                proxy.refuse()
-                hidden_cluster.signal(node, signal.SIGKILL)
+        leader = hidden_cluster.leader()
+        left = (leader + 1) % 3
+        hidden_cluster.proxies[left].delay = 0.01
+        # The leader last, or the one that is left could be elected.
+        for node in ((leader + 2) % 3, leader):
+            hidden_cluster.proxies[node].refuse()
+            hidden_cluster.signal(node, signal.SIGKILL)
 
         def knows_a_leader() -> bool:
             return bool(client.cluster.status(hidden_cluster.direct[left]).header.leader_id)

@@ -163,6 +163,12 @@ def wait_until(condition: Callable[[], Any], what: str, seconds: float = 20.0) -
         time.sleep(0.01)
 
 
+def wait_until_disconnected(client: Client) -> None:
+    """Waits until a client knows that its connections broke; before that, it would lose a write."""
+    endpoints = client.engine.runtime.pool.in_order
+    wait_until(lambda: all(one.link is None for one in endpoints()), "the connections are gone")
+
+
 def free_ports(count: int) -> list[int]:
     """Ports in a row that nobody listens on.
 
