@@ -55,8 +55,8 @@ async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<(
     }
     let took = Percentiles::of(took);
     report("kill -9 of a holder with 1 s of grace and a 60 s lease: to the heir's grant", &took);
-    // The grace runs on the cluster's clock, which is not ours.
-    ensure!(took.best() + millis(50) >= GRACE, "{took}: the grace was cut short");
+    // The cluster's clock counts whole milliseconds.
+    ensure!(took.best() + millis(2) >= GRACE, "{took}: the grace was cut short");
     ensure!(took.worst() <= GRACE + bound(TAKE_OVER_MAX), "{took}");
     cluster.finish().await
 }

@@ -168,15 +168,26 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
         (r#"reads_total{outcome="linearizable"}"#, 1.0),
         ("requests_proposed_total", WRITES_MIN),
         ("entries_proposed_total", WRITES_MIN),
-        ("raft_last_log_index", WRITES_MIN),
-        ("raft_committed_index", WRITES_MIN),
-        ("raft_applied_index", WRITES_MIN),
         ("state_revision", WRITES_MIN),
         ("state_rows", 1.0),
-        ("state_bytes", 100.0),
+        ("state_bytes", 101.0),
         ("cluster_clock_seconds", f64::MIN_POSITIVE),
     ] {
         ensure!(rose(name)? >= least, "{name} rose by {}, less than {least}", rose(name)?);
+    }
+    // The others are a quorum, so the leader's own syncs may come behind its replies.
+    let entries = rose("entries_proposed_total")?;
+    for name in [
+        "log_sync_entries_sum",
+        "raft_last_log_index",
+        "raft_committed_index",
+        "raft_applied_index",
+    ] {
+        let has_all = async || {
+            let later = Exposition::of(&cluster, leader).await.ok()?;
+            (later.since(&before, name).ok()? >= entries).then_some(())
+        };
+        cluster.wait(&format!("{name} rises by {entries}"), has_all).await?;
     }
     let exactly = [
         ("ready", 1.0),
@@ -218,7 +229,7 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// On one node: among three, the others are a quorum, and may be ahead of the leader's own syncs.
+// On one node, whose every write waits for its own sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_write_in_turn_counts_as_a_sync() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;
