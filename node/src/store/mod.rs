@@ -120,6 +120,14 @@ pub enum StoreError {
         /// What is wrong.
         cause: String,
     },
+    /// The log of the first release is not whole, in a way that a crash of that release may explain.
+    #[error("{} is damaged, or a crash has interrupted a write: {cause}", path.display())]
+    DamagedOrTorn {
+        /// The log.
+        path: PathBuf,
+        /// What is wrong.
+        cause: String,
+    },
     /// A row was written by a newer release.
     #[error("{} has rows of format {found}; this release reads up to {supported}", path.display())]
     NewerFormat {
@@ -146,7 +154,9 @@ impl StoreError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Io { .. } => "data-dir-unwritable",
-            Self::Quarantined { .. } | Self::Corrupt { .. } => "store-damaged",
+            Self::Quarantined { .. } | Self::Corrupt { .. } | Self::DamagedOrTorn { .. } => {
+                "store-damaged"
+            }
             Self::Missing { .. } => "store-missing",
             Self::NewerFormat { .. } => "newer-format",
             Self::SyncNotReal { .. } => "sync-not-real",
@@ -161,6 +171,11 @@ impl StoreError {
             Self::Quarantined { .. } | Self::Corrupt { .. } | Self::Missing { .. } => {
                 "do not start this node again from this directory: remove the node from the \
                  cluster, then join a new one with an empty data directory"
+            }
+            Self::DamagedOrTorn { .. } => {
+                "if the previous release was killed here or lost power, start it once more, stop it \
+                 with SIGTERM, then upgrade. Otherwise remove the node from the cluster, then join a \
+                 new one with an empty data directory"
             }
             Self::NewerFormat { .. } => {
                 "start the release that wrote this directory. If no newer release has run here, the file \

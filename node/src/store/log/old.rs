@@ -31,9 +31,6 @@ const COMMITTED: &[u8] = b"\x00committed";
 const PURGED: &[u8] = b"\x00purged";
 /// How much of it is copied at a time.
 const BATCH_BYTES: usize = 1 << 20;
-/// What else may have happened to a log that is refused.
-const OR_TORN: &str = "if its machine has just lost power, start the previous release once more and stop it \
-                       before you upgrade";
 
 /// Copies the old log of `dir` to a new one in `path`.
 ///
@@ -44,13 +41,13 @@ pub(super) fn take_over(dir: &DataDir, path: &Path, applied_index: u64) -> Resul
     let from = purged.as_ref().map_or(0, |(index, _)| index + 1);
     let log = old.range(from)?;
     if purged.is_some() && log.start != from {
-        return Err(old.corrupt(&format!("log entry {from} is missing")));
+        return Err(old.incomplete(&format!("log entry {from} is missing")));
     }
     // A state that came in a snapshot may be ahead of the log, if a crash followed.
     let came_in_snapshot = dir.layout().generation > 1;
     if applied_index >= log.end.max(1) && !came_in_snapshot {
         let end = log.end;
-        return Err(old.corrupt(&format!(
+        return Err(old.incomplete(&format!(
             "it ends before entry {end}, and the state has entry {applied_index}"
         )));
     }
@@ -100,10 +97,7 @@ impl OldLog {
             return Err(StoreError::Missing { path });
         }
         let file = path.join("db");
-        let damage = old_pages::damage(&file, SIZES.segment);
-        if let Some(damage) = damage.map_err(StoreError::io("read", &file))? {
-            return Err(StoreError::Corrupt { path: file, cause: format!("{damage}; {OR_TORN}") });
-        }
+        old_pages::check(&file, SIZES.segment)?;
         let db = Db::open(&path, SIZES, fault.clone())?;
         let files = Files::open(&path, fault)?;
         Ok(Self { db, files, path })
@@ -121,7 +115,7 @@ impl OldLog {
         let Some(mark) = self.meta(PURGED)? else { return Ok(None) };
         let (index, position) = mark
             .split_first_chunk::<8>()
-            .ok_or_else(|| self.corrupt("the purge mark is too short"))?;
+            .ok_or_else(|| self.incomplete("the purge mark is too short"))?;
         Ok(Some((u64::from_be_bytes(*index), position.to_vec())))
     }
 
@@ -143,7 +137,7 @@ impl OldLog {
     fn entry(&self, index: u64) -> Result<Bytes, StoreError> {
         match self.read(index) {
             Ok(Some(entry)) => Ok(entry),
-            Ok(None) => Err(self.corrupt(&format!("log entry {index} is missing"))),
+            Ok(None) => Err(self.incomplete(&format!("log entry {index} is missing"))),
             Err(error) => Err(error.at(&self.path)),
         }
     }
@@ -162,8 +156,8 @@ impl OldLog {
         Ok(Some(value.into()))
     }
 
-    fn corrupt(&self, cause: &str) -> StoreError {
-        StoreError::Corrupt { path: self.path.clone(), cause: format!("{cause}; {OR_TORN}") }
+    fn incomplete(&self, cause: &str) -> StoreError {
+        StoreError::DamagedOrTorn { path: self.path.clone(), cause: cause.to_owned() }
     }
 }
 
@@ -327,9 +321,9 @@ mod tests {
             let at = random.random_range(0..=used);
             damaged[at] ^= 1 << random.random_range(0..8);
             fs::write(&file, damaged).expect("write");
-            let found = old_pages::damage(&file, SIZES.segment).expect("read");
-            refused += u32::from(found.is_some());
-            if refused == 1 {
+            let is_refused = old_pages::check(&file, SIZES.segment).is_err();
+            refused += u32::from(is_refused);
+            if is_refused && refused == 1 {
                 let error = LogStore::open(&open(temp.path()), 0).err().expect("refused");
                 assert!(error.to_string().contains("log/db is damaged"), "{error}");
             }
@@ -337,28 +331,5 @@ mod tests {
         assert!(refused >= 99, "{refused} of 100 were refused");
         fs::write(&file, whole).expect("write");
         assert_whole(temp.path());
-    }
-
-    /// Every state in which a killed process can leave the file is whole, also when segments are used again.
-    #[test]
-    fn a_log_that_was_killed_is_not_taken_for_damaged() {
-        let temp = tempfile::tempdir().expect("a directory");
-        let path = temp.path().join("log");
-        let db = Db::create(&path, SIZES, open(temp.path()).fault().clone()).expect("create");
-        for index in 0..60_000 {
-            put(&db, index, &entry(index)[..300]);
-            if index >= 500 {
-                db.remove(&entry_key(index - 500, 0)).expect("remove");
-            }
-            if index % 200 == 0 {
-                db.sync().expect("sync");
-            }
-            if index % 2000 == 1999 {
-                let copy = temp.path().join("copy");
-                fs::copy(path.join("db"), &copy).expect("copy");
-                let found = old_pages::damage(&copy, SIZES.segment).expect("read");
-                assert_eq!(found, None, "after entry {index}");
-            }
-        }
     }
 }

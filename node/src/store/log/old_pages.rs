@@ -4,6 +4,9 @@
 //! one flipped bit, and all later writes are gone without a word. Here such a place is the end only if nothing
 //! says that it was on disk.
 //!
+//! sled's threads write its buffers in any order, so a crash may also leave a gap with whole messages behind it.
+//! Nothing behind a gap was acknowledged, but the bytes do not tell a gap from damage: both are refused.
+//!
 //! ```text
 //! segment   crc:u32 lsn:i64 stable:i64, then messages; the numbers are stored inverted
 //! message   crc:u32 kind:u8 length segment_number page, as sled's varints, then `length` bytes
@@ -16,6 +19,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use crate::store::StoreError;
+
 /// The bytes before the first message of a segment.
 const SEGMENT_HEADER_BYTES: usize = 20;
 /// No message begins in so many last bytes of a segment.
@@ -25,8 +30,20 @@ const CAP: u8 = 2;
 /// The last kind there is.
 const KIND_MAX: u8 = 11;
 
-/// Finds damage in the file, if there is some: where, and what it is.
-pub(super) fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<String>> {
+/// Refuses a file of which sled would read only a part.
+pub(super) fn check(path: &Path, segment_bytes: usize) -> Result<(), StoreError> {
+    let found = damage(path, segment_bytes).map_err(StoreError::io("read", path))?;
+    let Some(Damage { at, what, was_on_disk }) = found else { return Ok(()) };
+    let (path, cause) = (path.to_owned(), format!("{what} (byte {at})"));
+    Err(if was_on_disk {
+        StoreError::Corrupt { path, cause }
+    } else {
+        StoreError::DamagedOrTorn { path, cause }
+    })
+}
+
+/// Finds damage in the file; if there is some that no crash explains, then that.
+fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Damage>> {
     let file = File::open(path)?;
     let size = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     let starts = || (0..size).step_by(segment_bytes);
@@ -38,6 +55,7 @@ pub(super) fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Str
             stable = stable.max(Segment::parse(&header).map_or(-1, |segment| segment.stable));
         }
     }
+    let mut gap = None;
     for at in starts() {
         let mut bytes = vec![0; segment_bytes.min(size - at)];
         file.read_exact_at(&mut bytes, at as u64)?;
@@ -45,14 +63,20 @@ pub(super) fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Str
             Some(segment) => segment.damage(&bytes, segment_bytes, stable),
             None => headless(&bytes, segment_bytes, stable),
         };
-        if let Some((offset, what)) = found {
-            return Ok(Some(format!("{what} (byte {})", at + offset)));
+        match found.map(|found| Damage { at: at + found.at, ..found }) {
+            Some(found) if found.was_on_disk => return Ok(Some(found)),
+            found => gap = gap.or(found),
         }
     }
-    Ok(None)
+    Ok(gap)
 }
 
-type Damage = (usize, &'static str);
+struct Damage {
+    at: usize,
+    what: &'static str,
+    /// A segment's head says that the log was on disk beyond this place.
+    was_on_disk: bool,
+}
 
 struct Segment {
     lsn: i64,
@@ -84,9 +108,9 @@ impl Segment {
                         return None;
                     }
                     let mut later = (at..bytes.len()).filter_map(|at| Message::read(bytes, at));
-                    let was_on_disk = self.lsn + i64::try_from(at).ok()? <= stable
-                        || later.any(|message| message.segment == number);
-                    return was_on_disk.then_some((at, "a message cannot be read"));
+                    let was_on_disk = self.lsn + i64::try_from(at).ok()? <= stable;
+                    return (was_on_disk || later.any(|message| message.segment == number))
+                        .then_some(Damage { at, what: "a message cannot be read", was_on_disk });
                 }
             }
         }
@@ -101,7 +125,8 @@ fn headless(bytes: &[u8], segment_bytes: usize, stable: i64) -> Option<Damage> {
     let was_on_disk = |message: Message| {
         i64::try_from(message.segment).is_ok_and(|number| number * segment <= stable)
     };
-    messages.any(was_on_disk).then_some((0, "the head of a segment cannot be read"))
+    let what = "the head of a segment cannot be read";
+    messages.any(was_on_disk).then_some(Damage { at: 0, what, was_on_disk: true })
 }
 
 struct Message {
@@ -148,4 +173,122 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     };
     *bytes = &rest[length..];
     Some(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::ops::Range;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+    use tempfile::TempDir;
+
+    use super::*;
+
+    const SEGMENT: usize = 1 << 17;
+    /// The kernel ends the write of a killed process between two pages.
+    const PAGE: usize = 4096;
+
+    /// A database that keeps its last 500 rows. It has no periodic flush, so its file rests between writes.
+    struct Log {
+        db: sled::Db,
+        dir: TempDir,
+    }
+
+    impl Log {
+        fn open(dir: TempDir) -> Self {
+            let config = sled::Config::new().path(&dir).segment_size(SEGMENT).flush_every_ms(None);
+            Self { db: config.open().expect("open"), dir }
+        }
+
+        fn new() -> Self {
+            Self::open(tempfile::tempdir().expect("a directory"))
+        }
+
+        /// Writes and syncs rows; gives the file.
+        fn write(&self, rows: Range<u64>) -> Vec<u8> {
+            for row in rows {
+                self.db.insert(row.to_be_bytes(), &[7; 300][..]).expect("insert");
+                if let Some(old) = row.checked_sub(500) {
+                    self.db.remove(old.to_be_bytes()).expect("remove");
+                }
+            }
+            self.db.flush().expect("flush");
+            // Free segments are cut off in the background, also in the middle of a read.
+            let mut file = fs::read(self.dir.path().join("db")).expect("read");
+            let length = fs::metadata(self.dir.path().join("db")).expect("look").len();
+            file.truncate(usize::try_from(length).expect("small"));
+            file
+        }
+    }
+
+    fn checked(file: &[u8]) -> Result<(), StoreError> {
+        let copy = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(&copy, file).expect("write");
+        check(copy.path(), SEGMENT)
+    }
+
+    /// A file between two others: each segment has the new bytes up to some page, and the old ones from there on.
+    fn torn(before: &[u8], after: &[u8], random: &mut StdRng) -> Vec<u8> {
+        let mut file = before.to_vec();
+        file.resize(after.len(), 0);
+        for (old, new) in file.chunks_mut(SEGMENT).zip(after.chunks(SEGMENT)) {
+            let changed: Vec<usize> = (0..new.len()).filter(|at| old[*at] != new[*at]).collect();
+            if let [first, .., last] = changed[..] {
+                let end = new.len().min(random.random_range(first / PAGE..=last / PAGE + 1) * PAGE);
+                old[..end].copy_from_slice(&new[..end]);
+            }
+        }
+        file
+    }
+
+    // Promise 2
+    #[test]
+    fn a_write_that_was_cut_short_is_no_damage_also_in_a_segment_that_is_used_again() {
+        let log = Log::new();
+        let mut random = StdRng::seed_from_u64(7);
+        let mut before = log.write(0..0);
+        for row in (0..6000).step_by(20) {
+            let after = log.write(row..row + 20);
+            checked(&after).unwrap_or_else(|error| panic!("after row {row}: {error}"));
+            checked(&torn(&before, &after, &mut random))
+                .unwrap_or_else(|error| panic!("at row {row}: {error}"));
+            before = after;
+        }
+        let newest = before.chunks(SEGMENT).filter_map(Segment::parse).map(|head| head.lsn).max();
+        let length = i64::try_from(before.len()).expect("small");
+        assert!(newest > Some(2 * length), "segments were not used again: {newest:?} in {length}");
+    }
+
+    // Promise 2. The first release was killed when a buffer had overtaken the one before it.
+    #[test]
+    fn a_gap_is_refused_with_a_way_out_that_keeps_what_was_synced() {
+        let log = Log::new();
+        let synced = log.write(0..10).len();
+        let overtaken = log.write(10..11).len();
+        let mut file = log.write(11..12);
+        file[synced..overtaken].fill(0);
+        let error = checked(&file).expect_err("refused");
+        assert_eq!(error.code(), "store-damaged");
+        assert!(error.help().starts_with("if the previous release was killed"), "{}", error.help());
+
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::copy(log.dir.path().join("conf"), dir.path().join("conf")).expect("copy");
+        fs::write(dir.path().join("db"), file).expect("write");
+        let again = Log::open(dir);
+        checked(&again.write(0..0)).expect("the gap is gone");
+        assert_eq!(again.db.len(), 10);
+    }
+
+    // The first release would cut the log there, and acknowledged writes would be gone.
+    #[test]
+    fn damage_that_no_crash_explains_does_not_advise_the_first_release() {
+        let log = Log::new();
+        let synced = log.write(0..10).len();
+        let mut file = log.write(10..200);
+        file[synced - 1] ^= 1;
+        let error = checked(&file).expect_err("refused");
+        assert!(error.help().starts_with("do not start this node again"), "{}", error.help());
+    }
 }
