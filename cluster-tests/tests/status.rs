@@ -24,6 +24,8 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
 
     // The leader and a follower are gone: nobody leads.
     local.ok(&format!("local kill {}", followers[0]))?;
+    // This write needs the other follower, and tells it that the first one is committed.
+    local.ok("state set demo other 1")?;
     local.ok("local kill leader")?;
     let mut slowest = Duration::ZERO;
     for turn in 0..scale(20, 5) {

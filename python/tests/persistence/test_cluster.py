@@ -141,17 +141,14 @@ def test_upload_goes_on_after_its_stream_broke(cluster, namespace, sent):
         store = ClusterStore(f"holdfast://{proxy.address}/{namespace}")
         only_these(store)
         saving = threading.Thread(target=store.save, args=(Object("Big", body),))
+        proxy.hold_beyond = 3 << 20
         saving.start()
         while saving.is_alive():
-            enough = proxy.bytes_up + (3 << 20)
-
-            def has_gone_on(enough=enough):
-                return not saving.is_alive() or proxy.bytes_up > enough
-
-            wait_until(has_gone_on, "the upload goes on")
+            wait_until(lambda: proxy.up == Flow.HOLD or not saving.is_alive(), "the upload goes on")
             if saving.is_alive():
                 proxy.cut()
                 cuts += 1
+                proxy.up, proxy.hold_beyond = Flow.PASS, proxy.bytes_up + (3 << 20)
         saving.join()
     assert cuts >= 1
     assert sent.count("Upload") > cuts
@@ -173,10 +170,10 @@ def test_upload_goes_on_at_another_node(cluster, namespace, monkeypatch):
         only_these(store)
         store.save(Job("the first node is asked"))
         saving = threading.Thread(target=store.save, args=(Object("Big", body),))
+        proxy.hold_beyond = 1 << 20
         saving.start()
-        wait_until(lambda: proxy.bytes_up > 1 << 20, "the upload is on its way")
-        proxy.down = Flow.HOLD
-        assert proxy.bytes_up < len(body)
+        wait_until(lambda: proxy.up == Flow.HOLD, "the upload is on its way")
+        proxy.down, proxy.up = Flow.HOLD, Flow.PASS
         saving.join(bound(20))
         assert not saving.is_alive()
     direct = ClusterStore(f"holdfast://{cluster.text}/{namespace}")

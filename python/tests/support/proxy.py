@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import math
 import random
 import selectors
 import socket
@@ -63,6 +64,8 @@ class Proxy:
         """How many were accepted so far."""
         self.bytes_up = 0
         """How much clients have sent so far, carried on or not."""
+        self.hold_beyond = math.inf
+        """When `bytes_up` is more than this, `up` becomes `Flow.HOLD`."""
         self._random = random.Random(seed)
         self._pairs: list[_Pair] = []
         self._commands: list[Callable[[], None]] = []
@@ -177,6 +180,8 @@ class Proxy:
             return
         if is_up:
             self.bytes_up += len(data)
+            if self.bytes_up > self.hold_beyond:
+                self.up, self.hold_beyond = Flow.HOLD, math.inf
         flow = self.up if is_up else self.down
         if flow != Flow.DROP:
             if self.delay:
