@@ -74,10 +74,14 @@ impl Log {
     }
 
     /// The entries of a range, as many as fit.
-    fn entries(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+    async fn entries(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let read = || decode_all(self.store.read(range.clone(), bytes_max)?);
         // Older ones come from the disk, and heartbeats do not wait for that.
-        if range.start < self.store.in_memory_from() { runtime::in_place(read) } else { read() }
+        if range.start < self.store.in_memory_from() {
+            runtime::in_place(read).await
+        } else {
+            read()
+        }
     }
 
     fn cached(&self) -> std::sync::MutexGuard<'_, Cached> {
@@ -90,7 +94,7 @@ impl RaftLogReader<TypeConfig> for Log {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.entries(indexes(&range), u64::MAX)
+        self.entries(indexes(&range), u64::MAX).await
     }
 
     /// In parts: whoever applies entries may be far behind, and they are not to be in memory together.
@@ -110,7 +114,7 @@ impl RaftLogReader<TypeConfig> for Log {
                 // Entries that are ready are applied at once, so these are not ready yet.
                 tokio::task::yield_now().await;
             }
-            let part = log.entries(range.clone(), READ_BYTES_MAX);
+            let part = log.entries(range.clone(), READ_BYTES_MAX).await;
             let last = part.as_ref().ok().and_then(|entries| entries.last());
             let next = last.map_or(range.end, |last| last.log_id.index + 1);
             Some((part, (log, next..range.end, false)))
@@ -122,7 +126,7 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.entries(start..end, READ_BYTES_MAX)
+        self.entries(start..end, READ_BYTES_MAX).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

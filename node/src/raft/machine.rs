@@ -227,7 +227,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             // Nobody else writes, so that what is not full now does not block; moving the thread's
             // other tasks elsewhere costs more than most writes.
             if self.store.is_full() {
-                runtime::in_place(|| self.store.write(rows, bodies, header, index))?;
+                runtime::in_place(|| self.store.write(rows, bodies, header, index)).await?;
             } else {
                 self.store.write(rows, bodies, header, index)?;
             }

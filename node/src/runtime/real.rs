@@ -8,6 +8,7 @@ pub(crate) use openraft_rt_tokio::TokioRuntime as Base;
 pub(crate) use tokio::select;
 use tokio::sync::oneshot;
 pub(crate) use tokio::sync::watch;
+use tokio::task::JoinError;
 pub(crate) use tokio::task::JoinHandle;
 pub(crate) use tokio::time::Instant;
 
@@ -26,7 +27,12 @@ where
 
 /// Runs blocking work (disk) off the runtime's threads.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work).await.expect("blocking work does not panic")
+    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // Only a runtime that shuts down cancels the work, and it drops this task next.
+        Err(Err(_cancelled)) => std::future::pending().await,
+    }
 }
 
 /// Runs long work that nobody waits for by the millisecond, such as taking in a snapshot, on a
@@ -47,13 +53,15 @@ pub(crate) async fn background<T: Send + 'static>(
 }
 
 /// Runs work that seldom blocks where it is, letting other tasks move to another thread meanwhile.
-pub(crate) fn in_place<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) async fn in_place<T>(work: impl FnOnce() -> T) -> T {
     let flavor = tokio::runtime::Handle::current().runtime_flavor();
-    if flavor == tokio::runtime::RuntimeFlavor::MultiThread {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
+    if flavor != tokio::runtime::RuntimeFlavor::MultiThread {
+        return work();
     }
+    let done = tokio::task::block_in_place(work);
+    // If the runtime has shut down meanwhile, the task ends here: its next timer would panic.
+    tokio::task::yield_now().await;
+    done
 }
 
 pub(crate) async fn sleep(duration: Duration) {
@@ -73,4 +81,51 @@ pub(crate) fn now() -> Instant {
 pub(crate) fn wall_ms() -> u64 {
     let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since_epoch.map_or(0, |elapsed| u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use futures::FutureExt as _;
+    use tokio::runtime::{Builder, Runtime};
+
+    use super::*;
+
+    fn runtime() -> Runtime {
+        Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+    }
+
+    // A node that had stopped in order ended with exit code 70.
+    #[test]
+    fn blocking_work_that_comes_after_the_shutdown_is_no_panic() {
+        let runtime = runtime();
+        let handle = runtime.handle().clone();
+        drop(runtime);
+        let _inside = handle.enter();
+        assert_eq!(blocking(|| 1).now_or_never(), None);
+    }
+
+    #[test]
+    #[should_panic = "of the work"]
+    fn a_panic_of_blocking_work_is_passed_on() {
+        runtime().block_on(blocking(|| panic!("of the work")));
+    }
+
+    #[test]
+    fn work_in_place_that_outlasts_the_runtime_ends_its_task() {
+        let runtime = runtime();
+        let (begun, has_begun) = mpsc::channel();
+        let (release, released) = mpsc::channel();
+        let task = runtime.spawn(async move {
+            in_place(move || begun.send(()).ok().and(released.recv().ok())).await;
+            sleep(Duration::from_secs(3600)).await;
+        });
+        has_begun.recv().expect("it begins");
+        // Returns when the time is over, since the work holds a thread.
+        runtime.shutdown_timeout(Duration::from_millis(200));
+        release.send(()).expect("it waits");
+        let ended = self::runtime().block_on(task).expect_err("it does not finish");
+        assert!(ended.is_cancelled(), "{ended}");
+    }
 }

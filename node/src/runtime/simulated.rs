@@ -62,7 +62,7 @@ pub(crate) async fn background<T: Send + 'static>(
 }
 
 /// See [`blocking`].
-pub(crate) fn in_place<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) async fn in_place<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
