@@ -113,9 +113,11 @@ impl OldLog {
     /// Up to where it was purged, and the position that went with it.
     fn purged(&self) -> Result<Option<(u64, Vec<u8>)>, StoreError> {
         let Some(mark) = self.meta(PURGED)? else { return Ok(None) };
-        let (index, position) = mark
-            .split_first_chunk::<8>()
-            .ok_or_else(|| self.incomplete("the purge mark is too short"))?;
+        let (index, position) =
+            mark.split_first_chunk::<8>().ok_or_else(|| StoreError::Corrupt {
+                path: self.path.clone(),
+                cause: "the purge mark is too short".to_owned(),
+            })?;
         Ok(Some((u64::from_be_bytes(*index), position.to_vec())))
     }
 

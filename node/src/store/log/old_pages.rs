@@ -286,9 +286,17 @@ mod tests {
     fn damage_that_no_crash_explains_does_not_advise_the_first_release() {
         let log = Log::new();
         let synced = log.write(0..10).len();
-        let mut file = log.write(10..200);
+        let gap = log.write(10..200).len()..log.write(200..201).len();
+        let mut file = log.write(201..202);
         file[synced - 1] ^= 1;
-        let error = checked(&file).expect_err("refused");
-        assert!(error.help().starts_with("do not start this node again"), "{}", error.help());
+        let mut behind_a_gap = file.clone();
+        behind_a_gap[gap].fill(0);
+        // Where segments are used again, the newest may be the first of the file.
+        behind_a_gap.resize(file.len().next_multiple_of(SEGMENT), 0);
+        behind_a_gap.rotate_right(SEGMENT);
+        for file in [file, behind_a_gap] {
+            let error = checked(&file).expect_err("refused");
+            assert!(error.help().starts_with("do not start this node again"), "{}", error.help());
+        }
     }
 }
