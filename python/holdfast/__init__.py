@@ -33,6 +33,9 @@ from holdfast.errors import (
     Unavailable,
 )
 
+__version__ = "0.3.0"
+"""The release, as ``holdfast version`` prints it."""
+
 __all__ = [
     "AccessDenied",
     "AlreadyClaimed",

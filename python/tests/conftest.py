@@ -1,8 +1,12 @@
-"""What all tests find at hand."""
+"""What all tests find at hand, their order, and their limit against hangs."""
 
 from __future__ import annotations
 
+import gc
 import os
+from pathlib import Path
+
+import pytest
 
 from tests.support.cluster import (  # noqa: F401 - fixtures
     _shared_faulty_cluster,
@@ -10,10 +14,48 @@ from tests.support.cluster import (  # noqa: F401 - fixtures
     cluster,
     faulty_cluster,
     namespace,
+    pausable_cluster,
 )
-from tests.support.hidden import _shared_hidden_cluster, hidden_cluster  # noqa: F401 - fixtures
+from tests.support.hidden import (  # noqa: F401 - fixtures
+    _shared_hidden_cluster,
+    electing_cluster,
+    hidden_cluster,
+)
+from tests.support.patience import (  # noqa: F401 - fixtures
+    _default_limits,
+    early_last_copy,
+    no_probes,
+    slow_nodes,
+)
 from tests.support.place import place  # noqa: F401 - fixtures
+from tests.support.scale import HANG, is_timed, scale
 from tests.support.secured import _shared_secured_cluster, secured  # noqa: F401 - fixtures
+
+pytest_plugins = ["tests.support.outcomes"]
+
+TEST_SECONDS_MAX = scale(60, 3) * HANG
+"""Of one test with its fixtures. It ends the waits that have no limit themselves."""
+WORKERS = 5
+"""More than there are cores, because most tests wait. Each worker starts its own clusters."""
+LONGEST_FIRST = []
+"""Workers take whole files. These start first, so that no worker is left alone with one of them."""
 
 # Tests must not use the credential of the user's own cluster.
 os.environ.pop("HOLDFAST_CREDENTIAL", None)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """No workers for a timed run or a single file, and never more than files."""
+    paths = {Path(argument.partition("::")[0]) for argument in config.args}
+    files = sum(len(list(path.rglob("test_*.py"))) or 1 for path in paths)
+    return 0 if is_timed() or files == 1 else min(files, WORKERS)
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    places = {f"tests/{name}.py": nth for nth, name in enumerate(LONGEST_FIRST)}
+    items.sort(key=lambda item: places.get(item.nodeid.partition("::")[0], len(places)))
+    for item in items:
+        item.add_marker(pytest.mark.timeout(TEST_SECONDS_MAX))
+    # A garbage collection stops all threads, also those that renew leases: keep it short.
+    gc.freeze()

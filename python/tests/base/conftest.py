@@ -11,8 +11,11 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast._engine import http2
+from tests.support.cluster import QUICK_ELECTIONS
+from tests.support.hidden import HiddenCluster, run_hidden_cluster
 from tests.support.peer import Pair, connected
 from tests.support.scale import scale
+from tests.support.secured import SecuredCluster
 
 BOTH = ["aio", "engine", "http2", "rpc", "twisted", *scale(["leases", "locks", "pipeline"], [])]
 
@@ -43,9 +46,22 @@ def hidden_cluster(is_secured, request, monkeypatch):
     hidden = request.getfixturevalue(shared)
     hidden.mend()
     if is_secured:
-        monkeypatch.setenv("HOLDFAST_CREDENTIAL", str(hidden.credential))
-        monkeypatch.setattr("tests.support.scale.variant", ", over TLS")
+        use_credential_of(hidden, monkeypatch)
     return hidden
+
+
+@pytest.fixture
+def electing_cluster(is_secured, monkeypatch):
+    kind = SecuredCluster if is_secured else HiddenCluster
+    with run_hidden_cluster(3, kind, QUICK_ELECTIONS) as electing:
+        if is_secured:
+            use_credential_of(electing, monkeypatch)
+        yield electing
+
+
+def use_credential_of(secured, monkeypatch):
+    monkeypatch.setenv("HOLDFAST_CREDENTIAL", str(secured.credential))
+    monkeypatch.setattr("tests.support.scale.variant", ", over TLS")
 
 
 @pytest.fixture

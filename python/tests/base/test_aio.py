@@ -17,7 +17,7 @@ from holdfast.watch import StateFilter
 from tests.support.cluster import wait_until
 from tests.support.plain import check_plain
 from tests.support.proxy import Flow
-from tests.support.scale import bound, report, scale
+from tests.support.scale import HANG, NEVER, bound, lasting, report, scale
 
 
 @pytest.fixture
@@ -27,10 +27,10 @@ def run(cluster, namespace):
     def run(function):
         async def main():
             # Thousands of calls at a time wait for each other.
-            async with aio.Client(cluster.endpoints, namespace=namespace, deadline=60.0) as client:
+            async with aio.Client(cluster.endpoints, namespace=namespace, deadline=HANG) as client:
                 await function(client)
 
-        asyncio.run(asyncio.wait_for(main(), 100))
+        asyncio.run(asyncio.wait_for(main(), scale(2 * HANG, HANG)))
 
     return run
 
@@ -117,20 +117,20 @@ def test_cancelled_call_loses_nothing_that_has_arrived(run):
             waiting = asyncio.ensure_future(watch.next())
             await asyncio.sleep(0)
             # It arrives while the event loop does not run.
-            task.start(client.state._core.set(object_id, "key", b"1")).result(10)
+            task.start(client.state._core.set(object_id, "key", b"1")).result(HANG)
             wait_until(lambda: watch._core._received, "a change arrives")
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waiting
-            assert (await asyncio.wait_for(watch.next(), 10)).event.value == b"1"
+            assert (await asyncio.wait_for(watch.next(), HANG)).event.value == b"1"
 
         source = await client.changesources.find_id("repo")
-        async with await client.hold_lease("one", Instance.random(), 60.0) as lease:
+        async with await client.hold_lease("one", Instance.random(), NEVER) as lease:
             claiming = asyncio.ensure_future(lease.await_claim(source))
             await asyncio.sleep(0)
 
             def claimant():
-                return task.start(client.changesources._core.get(source)).result(10).claimant
+                return task.start(client.changesources._core.get(source)).result(HANG).claimant
 
             wait_until(claimant, "it is claimed")
             claiming.cancel()
@@ -145,11 +145,11 @@ def test_cancelled_call_loses_nothing_that_has_arrived(run):
 def test_lease_outlives_a_loop_that_is_held_up(run):
     async def check(client):
         source = await client.changesources.find_id("repo")
-        async with await client.hold_lease("one", Instance.random(), 1.0) as lease:
+        async with await client.hold_lease("one", Instance.random(), lasting(1.0)) as lease:
             async with lease.owning(source) as fence:
                 is_lost = threading.Event()
                 lease.on_lost(lambda _: is_lost.set())
-                assert not is_lost.wait(1.2)  # the event loop does not run meanwhile
+                assert not is_lost.wait(1.2 * lasting(1.0))  # the event loop does not run meanwhile
                 lease.check()
                 object_id = await client.state.get_object_id("a", "A")
                 assert (await lease.set_fenced(object_id, "key", b"1", fence)).written
@@ -188,19 +188,27 @@ def test_watch_is_iterated_and_closed(run):
 def test_cancelled_wait_leaves_the_line(run):
     async def check(client):
         source = await client.changesources.find_id("repo")
-        owner = await client.hold_lease("one", Instance.random(), 30.0)
-        other = await client.hold_lease("two", Instance.random(), 30.0)
+        owner = await client.hold_lease("one", Instance.random(), NEVER)
+        other = await client.hold_lease("two", Instance.random(), NEVER)
         fence = await owner.claim(source)
-        with pytest.raises(asyncio.TimeoutError):
-            await asyncio.wait_for(other.await_claim(source), 0.3)
+        third = await client.hold_lease("three", Instance.random(), NEVER)
+
+        async def ahead_of_third():
+            ahead = (await client.changesources.await_claim(third.lease.id, source)).ahead
+            await client.changesources.stop_awaiting(third.lease.id, source)
+            return ahead
+
+        waiting = asyncio.ensure_future(other.await_claim(source))
+        while await ahead_of_third() == 0:
+            await asyncio.sleep(0.01)
+        waiting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await waiting
         # It leaves behind the program's back, but before anything that comes later.
         await owner.release(fence)
-        for _ in range(200):
-            if (await client.changesources.get(source)).claimant is None:
-                break
+        while (await client.changesources.get(source)).claimant is not None:
             await asyncio.sleep(0.01)
-        else:
-            pytest.fail("it got what it no longer waited for")
+        await third.close()
         await owner.close()
         await other.close()
 

@@ -20,22 +20,21 @@ from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import StatusRequest
 from holdfast.persistence import BadUri, make_store
 from tests.support.peer import Peer, connected
+from tests.support.scale import HANG, expiring
 from tests.support.tls import TOKEN, credential_text, server_context
-
-SECONDS = 30.0
 
 
 @pytest.fixture
 def node():
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(SECONDS)
+        listener.settimeout(HANG)
         yield listener
 
 
 @pytest.fixture
 def file(node, tmp_path, monkeypatch):
     """A credential for ``node``, which has all the time to answer."""
-    monkeypatch.setattr("holdfast._engine.endpoint.CONNECT_SECONDS", SECONDS)
+    monkeypatch.setattr("holdfast._engine.endpoint.CONNECT_SECONDS", HANG)
     monkeypatch.delenv("HOLDFAST_ENDPOINTS", raising=False)
     path = tmp_path / "ci.credential"
     path.write_text(credential_text(endpoints=[f"127.0.0.1:{node.getsockname()[1]}"]))
@@ -119,7 +118,7 @@ def test_arguments_come_before_the_environment_and_the_file(file, monkeypatch):
 
 
 def test_trusted_node_gets_the_token(node, file):
-    with Client(credential=file, deadline=SECONDS) as client:
+    with Client(credential=file, deadline=HANG) as client:
         asking = client.engine.read(calls.STATUS, StatusRequest())
         with server_context().wrap_socket(node.accept()[0], server_side=True) as sock:
             assert (sock.version(), sock.selected_alpn_protocol()) == ("TLSv1.3", "h2")
@@ -163,7 +162,7 @@ def test_plain_cluster_is_not_trusted(cluster, file):
 # G5: the silent one may be of the right cluster.
 def test_one_untrusted_node_is_no_refusal(cluster, file):
     endpoints = [cluster.endpoints[0], *Credential.read(str(file)).endpoints]
-    client = Client(endpoints, credential=file, deadline=0.5)
+    client = Client(endpoints, credential=file, deadline=expiring(0.5))
     with pytest.raises(NotApplied):
         client.state.set(1, "key", b"1")
 
@@ -181,5 +180,5 @@ def test_end_of_tls_leaves_calls_undecided(said, caplog):
             with contextlib.suppress(OSError):
                 pair.peer._sock.unwrap()
         with pytest.raises(rpc.Status, match=said) as failed:
-            call.result(SECONDS)
+            call.result(HANG)
         assert failed.value.is_sent

@@ -4,9 +4,16 @@ from __future__ import annotations
 
 import ast
 import re
+import sys
+import textwrap
+import types
 from pathlib import Path
 
+import pytest
+
 import holdfast
+import holdfast.persistence
+import holdfast.stm
 
 PACKAGE = Path(holdfast.__file__).parent
 ELSEWHERE = re.compile(r"\bdocs/|\([A-Z]\d*(?:, [A-Z]\d*)*\)|\b[A-Z]\d promises\b")
@@ -22,6 +29,21 @@ def docstrings(path: Path) -> list[str]:
         and isinstance(node.value, ast.Constant)
         and isinstance(node.value.value, str)
     ]
+
+
+@pytest.mark.parametrize("module", [holdfast.persistence, holdfast.stm], ids=lambda m: m.__name__)
+def test_examples_run(module, cluster, namespace, monkeypatch) -> None:
+    """The indented blocks behind ``::``, as one program."""
+    blocks = re.findall(r"::\n\n((?:    .*\n|\n)+)", module.__doc__)
+    assert blocks
+    program = textwrap.dedent("".join(blocks))
+    program = program.replace("127.0.0.1:7480,127.0.0.1:7490", cluster.text)
+    assert "127.0.0.1:7480" not in program
+    monkeypatch.setenv("HOLDFAST_NAMESPACE", namespace)
+    # A module, so that what its classes make can be pickled.
+    example = types.ModuleType("example")
+    monkeypatch.setitem(sys.modules, "example", example)
+    exec(program.replace("/jobs", f"/{namespace}"), vars(example))
 
 
 def test_docstrings_cite_only_what_is_installed() -> None:

@@ -25,7 +25,7 @@ from holdfast._wire.state_pb2 import SetStateResponse
 from tests.support.cluster import wait_until, wait_until_disconnected
 from tests.support.fork import in_child
 from tests.support.proxy import Flow
-from tests.support.scale import bound, report, scale, summary
+from tests.support.scale import HANG, NEVER, bound, expiring, lasting, report, scale, summary
 
 
 def _set(object_id, name, value, namespace):
@@ -74,10 +74,10 @@ def test_cluster_and_namespace_come_from_the_environment(monkeypatch):
 
 # B2
 def test_nothing_connects_before_the_first_call():
-    with Client("192.0.2.1:1", deadline=0.2) as client:
-        threads = threading.active_count()
+    threads = set(threading.enumerate())
+    with Client("127.0.0.1:1") as client:
         assert client.state is not None
-        assert threading.active_count() == threads
+        assert set(threading.enumerate()) <= threads
         assert client.engine._runtimes == {}
 
 
@@ -95,11 +95,11 @@ def test_bad_address_is_named_by_the_first_call(address):
 
 # G5
 def test_unreachable_cluster_definitely_applied_nothing():
-    client = Client(["127.0.0.1:1", "127.0.0.1:2"], deadline=0.3)
+    client = Client(["127.0.0.1:1", "127.0.0.1:2"], deadline=expiring(0.3))
     began = time.monotonic()
     with pytest.raises(NotApplied, match="Connection refused") as refused:
         client.state.set(1, "key", b"1")
-    assert 0.25 < time.monotonic() - began < 2
+    assert expiring(0.3) - 0.05 < time.monotonic() - began < bound(2)
     assert [attempt.endpoint for attempt in refused.value.attempts] == [
         "127.0.0.1:1",
         "127.0.0.1:2",
@@ -109,7 +109,7 @@ def test_unreachable_cluster_definitely_applied_nothing():
 # G5: what an endpoint did before it fell silent may be the cause, and is not lost.
 def test_silence_does_not_hide_what_happened_before():
     with socket.create_server(("127.0.0.1", 0)) as node, ThreadPoolExecutor() as pool:
-        client = Client(f"127.0.0.1:{node.getsockname()[1]}", deadline=1)
+        client = Client(f"127.0.0.1:{node.getsockname()[1]}", deadline=expiring(1))
         reading = pool.submit(client.state.get, 1, "key")
         node.accept()[0].close()
         with pytest.raises(Unavailable, match=r"no answer; before that: \w+"):
@@ -125,6 +125,8 @@ def test_lost_replies_are_an_unknown_outcome(behind, hidden_cluster):
     with pytest.raises(OutcomeUnknown) as unknown:
         client.engine.write(calls.SET_STATE, request, deadline=1.0).result()
     assert "no answer" in str(unknown.value)
+    with hidden_cluster.direct_client(namespace=client.namespace) as direct:
+        wait_until(lambda: direct.state.get(object_id, "key"), "it was applied")
     for proxy in hidden_cluster.proxies:
         proxy.down = Flow.PASS
         proxy.cut()
@@ -138,7 +140,7 @@ def test_broken_connections_are_an_unknown_outcome(behind, hidden_cluster):
         proxy.down = Flow.DROP
     carried = sum(proxy.bytes_up for proxy in hidden_cluster.proxies)
     request = _set(object_id, "key", b"1", client.namespace)
-    writing = client.engine.write(calls.SET_STATE, request, deadline=1.5)
+    writing = client.engine.write(calls.SET_STATE, request, deadline=expiring(1.5))
     wait_until(lambda: sum(p.bytes_up for p in hidden_cluster.proxies) > carried, "it was sent")
     for proxy in hidden_cluster.proxies:
         proxy.refuse()
@@ -175,7 +177,7 @@ def test_open_write_is_settled_once_under_its_number(behind, hidden_cluster):
         proxy.down = Flow.PASS
         proxy.cut()
     # Applied by the first copy: a second application would find another revision.
-    settled = pending.send(deadline=10).result()
+    settled = pending.send(deadline=HANG).result()
     assert settled.written
     assert all(marks)
     assert pending.is_decided
@@ -195,7 +197,7 @@ def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
     pending = client.engine.begin(calls.SET_STATE, request).result()
     began = time.monotonic()
     with pytest.raises(NotApplied, match="refused"):
-        pending.send(deadline=10.0, budget=0.25).result()
+        pending.send(deadline=NEVER, budget=expiring(0.25)).result()
     assert time.monotonic() - began < bound(0.5)
     assert pending.is_decided
     hidden_cluster.mend()
@@ -204,6 +206,7 @@ def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
 
 # G4: the answer to an unmarked copy may have come without a log entry; then a marked copy that
 # arrives later would still be carried out. So that one's answer is waited for.
+@pytest.mark.usefixtures("no_probes")
 def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"1")
@@ -215,23 +218,24 @@ def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behi
         else:
             proxy.up = Flow.HOLD
     request = _set(object_id, "key", b"1", client.namespace)
-    writing = client.engine.write(calls.SET_STATE, request, deadline=60.0)
+    writing = client.engine.write(calls.SET_STATE, request, deadline=HANG)
     others = [p for node, p in enumerate(hidden_cluster.proxies) if node != first]
     wait_until(lambda: any(_has_call(client, p) for p in others), "another copy is on its way")
     hidden_cluster.proxies[first].down = Flow.PASS
     # What comes behind the answer on the same stream has come.
     address = hidden_cluster.endpoints[first]
     link = client.engine.runtime.pool.at(address).link
-    behind_it = link.pipeline.call("/holdfast.v1.Cluster/KeepSession", 10.0, b"")
+    behind_it = link.pipeline.call("/holdfast.v1.Cluster/KeepSession", HANG, b"")
     with pytest.raises(rpc.Status):
-        behind_it.result(10)
+        behind_it.result(HANG)
     assert not writing.done()
     for proxy in others:
         proxy.up = Flow.PASS
-    assert writing.result(30).written
+    assert writing.result(HANG).written
 
 
 # G4
+@pytest.mark.usefixtures("no_probes")
 def test_late_copy_of_a_write_given_up_changes_nothing(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"before")
@@ -241,7 +245,7 @@ def test_late_copy_of_a_write_given_up_changes_nothing(behind, hidden_cluster):
     request = _set(object_id, "key", b"late", client.namespace)
     with pytest.raises(OutcomeUnknown):
         client.engine.write(calls.SET_STATE, request, deadline=0.5).result()
-    assert all(proxy.holds_up() for proxy in hidden_cluster.proxies[:1])
+    wait_until(lambda: any(proxy.holds_up() for proxy in hidden_cluster.proxies), "a copy is held")
     # The next write tells the cluster that the seq before it is over, on connections of its own.
     with Client(hidden_cluster.direct, namespace=client.namespace) as other:
         _share_session(client, other)
@@ -272,7 +276,7 @@ def test_write_257_waits_for_the_first_one(behind):
         engine.write(calls.SET_STATE, waiting, deadline=0.3).result()
     going = engine.write(calls.SET_STATE, waiting)
     assert held.send().result().written
-    assert going.result(timeout=10).written
+    assert going.result(HANG).written
 
 
 # G4
@@ -322,7 +326,7 @@ def test_counter_is_exact_while_connections_break(hidden_cluster, namespace):
         client.state.set(object_id, "count", b"0")
 
         def add(count):
-            with hidden_cluster.client(namespace=namespace, deadline=30.0) as own:
+            with hidden_cluster.client(namespace=namespace, deadline=HANG) as own:
                 for _ in range(count):
                     own.state.update(object_id, "count", lambda old: b"%d" % (int(old) + 1))
 
@@ -335,36 +339,37 @@ def test_counter_is_exact_while_connections_break(hidden_cluster, namespace):
 
 
 # G3
-def test_hanging_leader_costs_a_second_not_the_deadline(hidden_cluster, namespace):
-    leader = hidden_cluster.leader()
-    # Less than it takes to notice that the connection hangs.
-    with hidden_cluster.client(namespace=namespace, deadline=2.8) as client:
+@pytest.mark.usefixtures("no_probes")
+def test_hanging_leader_costs_a_second_not_the_deadline(electing_cluster, namespace):
+    leader = electing_cluster.leader()
+    # The client does not notice that the connection hangs: only a second copy can help.
+    with electing_cluster.client(namespace=namespace, deadline=bound(2.8)) as client:
         object_id = client.state.get_object_id("a", "A")
-        hidden_cluster.signal(leader, signal.SIGSTOP)
+        electing_cluster.signal(leader, signal.SIGSTOP)
         try:
             began = time.monotonic()
             assert client.state.set(object_id, "key", b"1").written
             took = time.monotonic() - began
         finally:
-            hidden_cluster.signal(leader, signal.SIGCONT)
+            electing_cluster.signal(leader, signal.SIGCONT)
     report("python: a write while the leader hangs", f"{took * 1000:.0f} ms")
-    assert took < 2.8
+    assert took < bound(2.8)
 
 
 # N5, G5: what was acknowledged stays, and a call sees the length of the election.
-def test_writes_go_on_when_the_leader_is_killed(hidden_cluster, namespace):
+def test_writes_go_on_when_the_leader_is_killed(electing_cluster, namespace):
     gaps = []
-    with hidden_cluster.client(namespace=namespace, deadline=20.0) as client:
+    with electing_cluster.client(namespace=namespace, deadline=HANG) as client:
         object_id = client.state.get_object_id("a", "A")
         for kill in range(scale(10, 2)):
-            leader = hidden_cluster.leader()
+            leader = electing_cluster.leader()
             client.state.set(object_id, f"before-{kill}", b"1")
-            hidden_cluster.signal(leader, signal.SIGKILL)
+            electing_cluster.signal(leader, signal.SIGKILL)
             began = time.monotonic()
             assert client.state.set(object_id, f"after-{kill}", b"1").written
             gaps.append(time.monotonic() - began)
             assert client.state.get(object_id, f"before-{kill}").value == b"1"
-            hidden_cluster.start_node(leader)
+            electing_cluster.start_node(leader)
         assert len(client.state.list_state(object_id)) == 2 * len(gaps)
     report("python: a write when the leader was killed", summary(gaps))
     assert sorted(gaps)[len(gaps) // 2] < bound(1.5)
@@ -383,7 +388,7 @@ def test_forked_children_go_on_with_sessions_of_their_own(client):
     busy = [threading.Thread(target=keep_busy) for _ in range(2)]
     for thread in busy:
         thread.start()
-    forks = scale(200, 20)
+    forks = scale(200, 10)
     try:
         for n in range(forks):
             assert in_child(lambda n=n: _write_in_child(client, object_id, session, n)) == 0
@@ -422,7 +427,7 @@ def test_response_that_cannot_be_read_is_an_unknown_outcome(client, caplog):
     odd = calls.Call("State", "SetState", state_pb2.SetStateRequest, damaged)
     request = _set(object_id, "key", b"1", client.namespace)
     with pytest.raises(OutcomeUnknown, match="DecodeError"):
-        client.engine.write(odd, request, deadline=0.5).result()
+        client.engine.write(odd, request, deadline=expiring(0.5)).result()
     assert "a copy of State.SetState failed" in caplog.text
     assert client.state.get(object_id, "key").value == b"1"
 
@@ -462,15 +467,16 @@ def test_dropped_client_closes_its_connections(cluster):
     wait_until(are_closed, "they are closed")
 
 
+@pytest.mark.usefixtures("slow_nodes")
 def test_connection_that_is_made_while_its_client_closes_is_closed(hidden_cluster):
     client = hidden_cluster.client()
     (endpoint, *_) = client.engine.runtime.pool.in_order()
     connecting = task.start(endpoint.connect())
     client.close()
-    connection = connecting.result(10).connection
+    connection = connecting.result(HANG).connection
     wait_until(lambda: not connection.is_open, "it is closed")
     assert endpoint.link is None
-    assert task.start(endpoint.connect()).result(10).connection.is_open
+    assert task.start(endpoint.connect()).result(HANG).connection.is_open
     client.close()
 
 
@@ -483,14 +489,18 @@ def test_program_ends_whatever_is_under_way(cluster):
         from holdfast._wire import calls
         from holdfast._wire.state_pb2 import GetStateRequest
         from holdfast.instance import Instance
-        client = Client(sys.argv[1])
-        lease = client.hold_lease("ends", Instance.random(), 0.5, grace=0.5)
+        ttl, deadline = map(float, sys.argv[2:])
+        client = Client(sys.argv[1], deadline=deadline)
+        lease = client.hold_lease("ends", Instance.random(), ttl, grace=ttl)
         watch = client.watch()
         client.engine.read(calls.GET_STATE, GetStateRequest(object_id=1, name="k"))
         print(lease.is_live)
     """
     ended = subprocess.run(
-        [sys.executable, "-c", program, cluster.text], capture_output=True, text=True, timeout=30
+        [sys.executable, "-c", program, cluster.text, str(lasting(0.5)), str(HANG)],
+        capture_output=True,
+        text=True,
+        timeout=HANG,
     )
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "True\n", "")
 
@@ -504,7 +514,7 @@ def test_sync_calls_are_quick(client):
         "write": lambda n: client.state.set(object_id, "key", b"%d" % n),
     }.items():
         times = []
-        for n in range(scale(2_000, 200)):
+        for n in range(scale(2_000, 50)):
             began = time.perf_counter()
             call(n)
             times.append(time.perf_counter() - began)

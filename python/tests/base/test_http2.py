@@ -42,10 +42,9 @@ from holdfast._engine.h2_client import (
 from holdfast._engine.http2 import Fault
 from tests.support.cluster import wait_until
 from tests.support.peer import connected
-from tests.support.scale import bound, scale
+from tests.support.scale import HANG, bound, expiring, scale
 
 GET = rpc.Headers("n1:7480", "holdfast-python").block("/holdfast.v1.State/Get", 9.9)
-SECONDS = 10.0
 
 
 class Taker:
@@ -72,7 +71,7 @@ class Taker:
 
     def fault(self):
         """How it ended."""
-        return self.end.result(SECONDS)
+        return self.end.result(HANG)
 
 
 def call(pair, body=b"", **options):
@@ -240,13 +239,15 @@ def test_goaway_sends_those_elsewhere_that_wait(pair):
 
 
 def test_connection_that_hangs_is_noticed(is_secured, monkeypatch):
-    every, patience = scale(1.0, 0.2), scale(2.0, 0.4)
+    every, patience = scale(1.0, 0.2), expiring(scale(2.0, 0.4))
     monkeypatch.setattr(http2, "PROBE_SECONDS", every)
     monkeypatch.setattr(http2, "PROBE_TIMEOUT_SECONDS", patience)
     with contextlib.closing(connected(is_secured=is_secured)) as pair:
         taker, _ = call(pair)
         pair.peer.await_requests(1)
         # Whoever answers probes is alive, however long a call takes.
+        pair.peer.await_event(PingReceived, 3)
+        before_last_answer = time.monotonic()
         pair.peer.await_event(PingReceived, 4)
         assert not taker.end.done()
         began = time.monotonic()
@@ -254,7 +255,8 @@ def test_connection_that_hangs_is_noticed(is_secured, monkeypatch):
         fault = taker.fault()
         assert fault.message.startswith("no answer to a probe")
         assert not fault.is_unprocessed
-        assert patience <= time.monotonic() - began < bound(every + patience + 1.0)
+        assert patience <= time.monotonic() - before_last_answer
+        assert time.monotonic() - began < bound(every + patience + 1.0)
         assert not pair.connection.is_open
 
 
@@ -341,7 +343,7 @@ def test_body_waits_for_the_windows_of_the_server(pair):
     pair.peer.flush()
     wait_until(lambda: pair.peer.read() and len(received()) >= len(body), "all is sent")
     assert received() == body
-    taken.result(SECONDS)
+    taken.result(HANG)
     longest = max(len(e.data) for e in pair.peer.seen if isinstance(e, DataReceived))
     assert longest == 16_384
     stream.send(b"", is_last=True)
@@ -456,11 +458,11 @@ def test_answer_before_all_of_the_request_is_enough(pair, resets):
     reset = [RstStreamFrame(1, ErrorCodes.NO_ERROR)] if resets else []
     pair.peer.send(*pair.peer.response(1, b"enough"), *reset)
     assert taker.fault() is None
-    taken.result(SECONDS)
+    taken.result(HANG)
     assert bytes(taker.data) == b"enough"
     told = Future()
     stream.send(b"in vain", is_last=True, taken=lambda: told.set_result(None))
-    told.result(SECONDS)
+    told.result(HANG)
     if not resets:
         reset = pair.peer.await_event(StreamReset)
         assert reset.error_code == ErrorCodes.CANCEL
@@ -544,7 +546,7 @@ def test_threads_share_a_connection(pair):
 
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(ask, range(8)))
-    server.join(SECONDS)
+    server.join(HANG)
     assert not server.is_alive()
 
 

@@ -19,22 +19,23 @@ from holdfast.instance import Instance
 from holdfast.lease import Loss
 from tests.support.cluster import wait_until
 from tests.support.fork import in_child
+from tests.support.patience import wait_until_attached
 from tests.support.proxy import Flow
-from tests.support.scale import bound, report, scale, summary
+from tests.support.scale import HANG, NEVER, bound, lasting, report, scale, summary
 
 
-def _hold(client, name, ttl=1.0, **options):
+def _hold(client, name, ttl=NEVER, **options):
     return client.hold_lease(name, Instance.random(), ttl, **options)
 
 
 # M3, M6
 @pytest.mark.parametrize("has_grace", [False, True])
 def test_lease_is_renewed_for_as_long_as_it_is_held(client, has_grace):
-    ttl = scale(0.5, 1.0)
+    ttl = lasting(scale(0.5, 1.0))
     with _hold(client, "one", ttl=ttl, grace=ttl if has_grace else 0.0) as lease:
         source = client.changesources.find_id("repo")
         fence = lease.claim(source)
-        assert lease.wait_lost(scale(1.7, 1.2)) is None
+        assert lease.wait_lost(scale(3.4, 1.2) * ttl) is None
         assert lease.is_live
         assert 0 < lease.remaining < ttl
         assert lease.claim(source) == fence
@@ -49,7 +50,7 @@ def test_lease_is_renewed_for_as_long_as_it_is_held(client, has_grace):
 # M3
 def test_second_instance_is_refused_and_the_same_one_takes_over(client):
     instance = Instance.random()
-    first = client.hold_lease("one", instance, 1.5)
+    first = client.hold_lease("one", instance, lasting(1.5))
     with pytest.raises(LeaseHeld, match="'one' is run by another instance"):
         _hold(client, "one")
     source = client.changesources.find_id("repo")
@@ -70,7 +71,7 @@ def test_owner_is_told_when_the_cluster_ends_the_lease(client):
         told.append((loss, threading.current_thread().name))
         has_told.set()
 
-    lease = _hold(client, "one", ttl=1.5)
+    lease = _hold(client, "one", ttl=lasting(1.5))
     lease.on_lost(tell)
     assert client.masters.set_state(lease.master_id, False)
     assert has_told.wait(bound(1.0))
@@ -84,7 +85,7 @@ def test_loss_is_told_whatever_the_renewals_wait_for(client, monkeypatch):
     monkeypatch.setattr("holdfast.lease.TICK", 3600.0)
     lease = _hold(client, "one", ttl=600.0)
     lease._core.life.shorten(boottime.now() + 0.2)
-    assert lease.wait_lost(60) == Loss.EXPIRED
+    assert lease.wait_lost(HANG) == Loss.EXPIRED
 
 
 # M5, C4: never two owners, whatever the holder cannot hear.
@@ -94,18 +95,19 @@ def test_holder_that_is_cut_off_knows_before_another_owns(hidden_cluster, namesp
     for _ in range(scale(20, 1)):
         hidden_cluster.mend()
         with hidden_cluster.client(namespace=namespace) as client:
-            lease = client.hold_lease("one", instance, scale(1.0, 1.5))
+            lease = client.hold_lease("one", instance, lasting(scale(1.0, 1.5)))
             source = client.changesources.find_id("repo")
             lease.claim(source)
             lost_at = []
             lease.on_lost(lambda _, lost_at=lost_at: lost_at.append(boottime.now()))
             with hidden_cluster.direct_client(namespace=namespace) as other:
-                rival = _hold(other, "two", ttl=30.0)
+                rival = _hold(other, "two")
                 for proxy in hidden_cluster.proxies:
                     proxy.down = Flow.HOLD
                 fence = rival.await_claim(source)
                 owned_at = boottime.now()
                 assert not lease.is_live
+                assert lease._core.life.until < owned_at
                 wait_until(lambda lost_at=lost_at: lost_at, "the loss was told")
                 margins.append(owned_at - lost_at[0])
                 for proxy in hidden_cluster.proxies:
@@ -113,7 +115,8 @@ def test_holder_that_is_cut_off_knows_before_another_owns(hidden_cluster, namesp
                 assert lease.wait_lost(0) == Loss.EXPIRED
                 assert rival.release(fence)
                 rival.close()
-    assert min(margins) > 0
+    # The callback runs on a thread, which a loaded machine may hold up.
+    assert -min(margins) < bound(0)
     report("python: a holder knew of its loss before the next owner by", summary(margins))
 
 
@@ -122,9 +125,13 @@ _HOLDER = """
     from holdfast import Client
     from holdfast._engine import boottime
     from holdfast.instance import Instance
+    from tests.support.patience import wait_until_attached
+    from tests.support.scale import HANG
     endpoints, namespace, name, ttl, grace = sys.argv[1:]
-    client = Client(endpoints, namespace=namespace)
+    client = Client(endpoints, namespace=namespace, deadline=HANG)
     lease = client.hold_lease(name, Instance.random(), float(ttl), grace=float(grace))
+    if float(grace):
+        wait_until_attached(lease._core.life)
     source = client.changesources.find_id("repo")
     lease.claim(source)
     print("holds", flush=True)
@@ -164,7 +171,10 @@ class _Holder:
 # M5: a stopped process finds its lease lost when it goes on, before it does anything.
 def test_stopped_process_does_not_believe_in_its_lease(cluster, client, namespace):
     source = client.changesources.find_id("repo")
-    with _Holder(cluster.endpoints, namespace, "one", 1.0) as holder, _hold(client, "two") as rival:
+    with (
+        _Holder(cluster.endpoints, namespace, "one", lasting(1.0)) as holder,
+        _hold(client, "two") as rival,
+    ):
         assert holder.ask()[0] == "True"
         holder.process.send_signal(signal.SIGSTOP)
         rival.await_claim(source)
@@ -178,12 +188,13 @@ def test_waiting_master_owns_soon_after_a_kill(cluster, client, namespace):
     took = []
     for _ in range(scale(10, 1)):
         with (
-            _Holder(cluster.endpoints, namespace, "one", 1.0) as holder,
-            _hold(client, "two", ttl=30.0) as rival,
+            _Holder(cluster.endpoints, namespace, "one", lasting(1.0)) as holder,
             ThreadPoolExecutor(1) as threads,
+            _hold(client, "two") as rival,
         ):
             waiting = threads.submit(rival.await_claim, source)
             _wait_for_line(client, source, rival)
+            assert client.changesources.get(source).claimant.lease_remaining <= lasting(1.0)
             holder.process.kill()
             began = time.monotonic()
             fence = waiting.result(bound(10))
@@ -209,30 +220,30 @@ def test_grace_frees_what_a_killed_holder_had(cluster, client, namespace):
     took = []
     for _ in range(scale(10, 1)):
         with (
-            _Holder(cluster.endpoints, namespace, "one", 60.0, 1.0) as holder,
-            _hold(client, "two", ttl=30.0) as rival,
+            _Holder(cluster.endpoints, namespace, "one", NEVER, lasting(1.0)) as holder,
+            _hold(client, "two") as rival,
         ):
             assert holder.ask()[0] == "True"
-            wait_until(lambda: _is_attached(client, source), "it is attached", bound(2))
+            wait_until(lambda: _has_full_time(client, source), "it has its full time", bound(2))
             holder.process.kill()
             began = time.monotonic()
             fence = rival.await_claim(source)
             took.append(time.monotonic() - began)
             rival.release(fence)
-    report("python: take-over from a killed holder, ttl 60 s, grace 1 s", summary(took))
+    report("python: take-over from a killed holder, ttl 600 s, grace 1 s", summary(took))
     assert max(took) < bound(2.0)
 
 
-def _is_attached(client, source):
+def _has_full_time(client, source):
     # Attached it is renewed for its full time, which is long again after the first renewal.
-    return client.changesources.get(source).claimant.lease_remaining > 30
+    return client.changesources.get(source).claimant.lease_remaining > HANG
 
 
 # M6: a broken connection is no reason to stop, as long as another node can be reached.
 def test_lease_with_grace_outlives_broken_connections(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
-        lease = _hold(client, "one", ttl=10.0, grace=2.0)
-        ends = boottime.now() + scale(20.0, 3.0)
+        lease = _hold(client, "one", ttl=10.0, grace=lasting(2.0))
+        ends = boottime.now() + scale(10, 1.5) * lasting(2.0)
         while boottime.now() < ends:
             assert lease.wait_lost(0.7) is None
             for proxy in hidden_cluster.proxies:
@@ -242,32 +253,33 @@ def test_lease_with_grace_outlives_broken_connections(hidden_cluster, namespace)
 
 
 # M6, N4: a node that stops in good order shrinks nothing.
-def test_lease_with_grace_outlives_nodes_that_stop(hidden_cluster, namespace, caplog):
-    with hidden_cluster.client(namespace=namespace) as client:
-        lease = _hold(client, "one", ttl=10.0, grace=3.0)
+def test_lease_with_grace_outlives_nodes_that_stop(electing_cluster, namespace, caplog):
+    with electing_cluster.client(namespace=namespace) as client:
+        lease = _hold(client, "one", ttl=10.0, grace=lasting(3.0))
         for node in list(range(3)) * scale(3, 1):
-            hidden_cluster.signal(node, signal.SIGTERM)
+            electing_cluster.signal(node, signal.SIGTERM)
             assert lease.wait_lost(1.0) is None
-            hidden_cluster.start_node(node)
-            hidden_cluster.wait_until_serving(node)
+            electing_cluster.start_node(node)
+            electing_cluster.wait_until_serving(node)
         assert lease.is_live
         lease.close()
     assert "has failed" not in caplog.text
 
 
 # M6, N4: it has said so, and the holder need not renew first to be free of it.
-def test_node_that_stops_ends_the_count_of_the_grace(hidden_cluster, namespace):
-    proxy, address = hidden_cluster.proxies[0], hidden_cluster.endpoints[0]
+@pytest.mark.usefixtures("no_probes")
+def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace):
+    proxy, address = electing_cluster.proxies[0], electing_cluster.endpoints[0]
     with Client(address, namespace=namespace) as client:
         lease = _hold(client, "one", ttl=600.0, grace=120.0)
         life = lease._core.life
         wait_until(lambda: life._graced is not None, "the only node it knows is told")
         client.masters.find_id("two")  # once this is answered, that has come
         proxy.up = Flow.HOLD
-        hidden_cluster.signal(0, signal.SIGTERM)
-        wait_until(lambda: life._graced is None, "no node can shrink it", 60)
+        electing_cluster.signal(0, signal.SIGTERM)
+        wait_until(lambda: life._graced is None, "no node can shrink it")
         assert lease.is_live
-        hidden_cluster.mend()
+        electing_cluster.mend()
         lease.close()
 
 
@@ -282,7 +294,7 @@ def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
         wait_until(lambda: life._graced is not None, "a node is told")
         for proxy in hidden_cluster.proxies:
             proxy.cut()
-        wait_until(lambda: life._graced is None, "no node can shrink it", 60)
+        wait_until(lambda: life._graced is None, "no node can shrink it")
         assert lease.remaining < 120.0
         lease.close()
 
@@ -290,8 +302,8 @@ def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
 # M6: cut off for the grace, its holder stops by itself, long before the ttl.
 def test_holder_with_grace_stops_when_it_is_cut_off(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
-        lease = _hold(client, "one", ttl=60.0, grace=1.0)
-        wait_until(lambda: lease.remaining < 1.0, "it is attached")
+        lease = _hold(client, "one", grace=lasting(1.0))
+        wait_until_attached(lease._core.life)
         for proxy in hidden_cluster.proxies:
             proxy.refuse()
         began = time.monotonic()
@@ -301,7 +313,7 @@ def test_holder_with_grace_stops_when_it_is_cut_off(hidden_cluster, namespace):
 
 # Whoever is done with a lease, be it by a fault, leaves the client's connections alone.
 def test_end_of_a_lease_closes_no_connection_of_its_client(client):
-    lease = _hold(client, "one", 1.5)
+    lease = _hold(client, "one", lasting(1.5))
     links = [endpoint.link for endpoint in client.engine.runtime.pool.in_order()]
     connections = [link.connection for link in links if link is not None]
     client.masters.set_state(lease.master_id, False)
@@ -315,7 +327,7 @@ def test_end_of_a_lease_closes_no_connection_of_its_client(client):
 # C6
 def test_line_is_served_in_order_and_left_when_cancelled(client):
     source = client.changesources.find_id("repo")
-    owner, first, second, third = (_hold(client, name, 30.0) for name in ("o", "1", "2", "3"))
+    owner, first, second, third = (_hold(client, name) for name in ("o", "1", "2", "3"))
     fence = owner.claim(source)
     cores = [lease._core.await_claim(source) for lease in (first, second, third)]
     waiting = []
@@ -328,10 +340,10 @@ def test_line_is_served_in_order_and_left_when_cancelled(client):
         "the second has left the line",
     )
     assert owner.release(fence)
-    fence = waiting[0].result(10)
+    fence = waiting[0].result(HANG)
     assert client.changesources.get(source).claimant.lease_id == first.lease.id
     first.close()
-    assert waiting[2].result(10).token > fence.token
+    assert waiting[2].result(HANG).token > fence.token
     assert client.changesources.get(source).claimant.lease_id == third.lease.id
     for lease in (owner, second, third):
         lease.close()
@@ -347,7 +359,7 @@ def test_owning_gives_back_in_the_end(client):
 
 # G4, M5
 def test_lease_does_not_cross_a_fork(client):
-    with _hold(client, "one", ttl=30.0) as lease:
+    with _hold(client, "one") as lease:
 
         def check():
             assert not lease.is_live

@@ -6,6 +6,7 @@ import pytest
 
 from holdfast._engine import boottime, task
 from holdfast._engine.life import Life, Loss, counted, pause
+from tests.support.scale import HANG
 
 
 class Clock:
@@ -106,5 +107,5 @@ def test_watch_tells_of_a_loss_that_nobody_looks_for():
     life = Life(boottime.now() + 0.05)
     waiting = life.lost.waiter()
     watching = task.start(life.watch())
-    assert waiting.result(60) == Loss.EXPIRED
-    watching.result(60)
+    assert waiting.result(HANG) == Loss.EXPIRED
+    watching.result(HANG)

@@ -19,9 +19,11 @@ from holdfast.changesources import LockFence
 from holdfast.lease import Loss
 from holdfast.stm import Store
 from holdfast.watch import LockChanged, LockFilter
-from tests.support.cluster import binary, wait_until
+from tests.support.checkout import binary
+from tests.support.cluster import wait_until
+from tests.support.patience import wait_until_attached
 from tests.support.proxy import Flow
-from tests.support.scale import bound
+from tests.support.scale import HANG, NEVER, bound, lasting
 
 
 # L1, L2
@@ -99,7 +101,7 @@ def test_slots_that_make_no_sense_are_refused(client, slots, error):
 
 def test_holder_learns_that_its_lock_was_taken_away(client):
     watch = client.watch(LockFilter("job"))
-    lock = client.locks.hold("job", ttl=1.0)
+    lock = client.locks.hold("job", ttl=lasting(1.0))
     told = []
     lock.on_lost(told.append)
     granted = watch.next().event
@@ -114,7 +116,7 @@ def test_holder_learns_that_its_lock_was_taken_away(client):
 # L3
 def test_holder_that_is_cut_off_knows_before_the_next_one_holds(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
-        lock = client.locks.hold("job", ttl=1.0)
+        lock = client.locks.hold("job", ttl=lasting(1.0))
         with hidden_cluster.direct_client(namespace=namespace) as other:
             for proxy in hidden_cluster.proxies:
                 proxy.down = Flow.HOLD
@@ -139,19 +141,19 @@ def test_cancelled_wait_leaves_the_line(cluster, namespace):
             async with await client.locks.hold("job", wait=0.0) as lock:
                 assert lock.is_live
 
-    asyncio.run(asyncio.wait_for(main(), 60))
+    asyncio.run(asyncio.wait_for(main(), HANG))
 
 
 def test_lock_with_a_grace_is_free_long_before_its_ttl(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
-        lock = client.locks.hold("job", ttl=600.0, grace=1.0)
-        wait_until(lambda: lock._core.lease.life.remaining() <= 1.0, "a node watches it")
+        lock = client.locks.hold("job", ttl=NEVER, grace=lasting(1.0))
+        wait_until_attached(lock._core.lease.life)
         for proxy in hidden_cluster.proxies:
             proxy.down = Flow.HOLD
             proxy.up = Flow.HOLD
             proxy.cut()
         other = hidden_cluster.direct_client(namespace=namespace)
-        with other, other.locks.hold("job", wait=60.0):
+        with other, other.locks.hold("job", wait=HANG):
             assert not lock.is_live
         hidden_cluster.mend()
 
@@ -188,7 +190,7 @@ def test_interrupt_at_a_terminal_ends_the_command_and_its_children(cluster, name
                     keys.write(b"\x03")
                 else:
                     holder.send_signal(signal.SIGINT)
-                assert holder.wait(30) == 3
+                assert holder.wait(HANG) == 3
             finally:
                 holder.kill()
     assert not Path(f"/proc/{child}").exists()

@@ -15,9 +15,12 @@ from holdfast.instance import Instance
 from holdfast.lease import Loss
 from tests.support.cluster import wait_until, wait_until_disconnected
 from tests.support.fork import in_child
+from tests.support.patience import hurried
 from tests.support.place import give_out
 from tests.support.proxy import Flow
-from tests.support.scale import bound
+from tests.support.scale import HANG, NEVER, bound, expiring
+
+pytestmark = pytest.mark.usefixtures("slow_nodes")
 
 ADDRESSES = ("n1:7480", "n2:7480", "n3:7480")
 
@@ -120,7 +123,7 @@ def test_client_goes_on_where_its_cluster_was_replaced(place):
 
 # G5
 def test_write_that_was_on_its_way_is_unknown(place):
-    with place.client(deadline=30.0) as client:
+    with place.client(deadline=NEVER) as client:
         object_id = client.state.get_object_id("a", "A")
         for proxy in place.proxies:
             proxy.down = Flow.DROP
@@ -142,7 +145,7 @@ def test_write_that_was_on_its_way_is_unknown(place):
 
 # G4: what certainly was not carried out goes to the new cluster, in a session of that.
 def test_write_that_never_was_sent_is_carried_out_in_the_new_cluster(place):
-    with place.client(deadline=30.0) as client:
+    with place.client(deadline=HANG) as client:
         client.state.get_object_id("a", "A")
         session = client.engine.runtime.sessions._current
         for proxy in place.proxies:
@@ -164,7 +167,7 @@ def test_write_that_never_was_sent_is_carried_out_in_the_new_cluster(place):
 def test_lease_goes_with_its_cluster(place):
     instance = Instance.random()
     with place.client() as client:
-        lease = client.hold_lease("m", instance, 60.0)
+        lease = client.hold_lease("m", instance, NEVER)
         fence = lease.claim(client.changesources.find_id("source"))
         place.replace()
         give_out(place.new.changesources.find_id, fence.changesource_id)
@@ -176,7 +179,7 @@ def test_lease_goes_with_its_cluster(place):
             client.changesources.release(fence)
         with pytest.raises(OtherCluster):
             client.masters.keep_alive(lease.lease.id)
-        with client.hold_lease("m", instance, 60.0) as anew:
+        with client.hold_lease("m", instance, NEVER) as anew:
             assert anew.claim(source).changesource_id == source
 
 
@@ -237,10 +240,11 @@ def test_endpoints_of_two_clusters_are_refused(cluster, hidden_cluster, namespac
 
 
 # No hopping: with its own cluster down, a client does not turn to another one that answers.
+@pytest.mark.usefixtures("early_last_copy")
 def test_client_waits_for_its_cluster_beside_another_one(place, cluster):
     own, other = place.proxies[:2], place.proxies[2]
     other.refuse()
-    with place.client(deadline=1.0) as client:
+    with place.client() as client:
         object_id = client.state.get_object_id("a", "A")
         before = client.engine.runtime.pool.cluster
         for proxy in own:
@@ -248,7 +252,10 @@ def test_client_waits_for_its_cluster_beside_another_one(place, cluster):
         wait_until_disconnected(client)
         other.lead_to(cluster.endpoints[2])
         other.listen()
-        with pytest.raises(NotApplied, match="belongs to cluster") as refused:
+        with (
+            hurried(expiring(1.0), client),
+            pytest.raises(NotApplied, match="belongs to cluster") as refused,
+        ):
             client.state.get_object_id("b", "A")
         there = place.new.cluster.members().header.cluster_id
         assert before in str(refused.value)

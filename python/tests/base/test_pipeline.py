@@ -15,14 +15,17 @@ from holdfast._wire.pipeline_pb2 import ExchangeRequest, ExchangeResponse, Piped
 from holdfast._wire.state_pb2 import GetStateRequest
 from tests.support.cluster import wait_until
 from tests.support.proxy import Flow
+from tests.support.scale import HANG, NEVER
 
 CALLS = 300  # more than a stream takes
 
 
 @pytest.fixture
-def held(hidden_cluster, namespace):
+def held(hidden_cluster, namespace, monkeypatch):
     """Reads that are on their way, held up before the first node; and its pipeline."""
-    proxy = hidden_cluster.proxies[0]
+    # They stay there: no copy goes to another node, and the connection is not given up.
+    monkeypatch.setattr("holdfast._engine.copies.ATTEMPT_SECONDS", NEVER)
+    monkeypatch.setattr("holdfast._engine.http2.PROBE_TIMEOUT_SECONDS", NEVER)
     with hidden_cluster.client(namespace=namespace) as client:
         object_id = client.state.get_object_id("a", "A")
         client.state.set(object_id, "key", b"1")
@@ -30,7 +33,7 @@ def held(hidden_cluster, namespace):
         proxy = hidden_cluster.proxies[hidden_cluster.endpoints.index(link.authority)]
         proxy.up = Flow.HOLD
         request = GetStateRequest(namespace=namespace, object_id=object_id, name="key")
-        reads = [client.engine.read(calls.GET_STATE, request, deadline=30.0) for _ in range(CALLS)]
+        reads = [client.engine.read(calls.GET_STATE, request, deadline=HANG) for _ in range(CALLS)]
         yield link.pipeline, reads, proxy
         proxy.up = Flow.PASS
 
@@ -39,7 +42,7 @@ def test_more_calls_than_a_stream_takes_are_all_answered(held):
     pipeline, reads, proxy = held
     assert len(pipeline._exchange.owed) == 256
     proxy.up = Flow.PASS
-    assert {read.result(30).value for read in reads} == {b"1"}
+    assert {read.result(HANG).value for read in reads} == {b"1"}
     assert pipeline._exchange.owed == {}
 
 
@@ -48,7 +51,7 @@ def test_calls_given_up_are_not_waited_for(held):
     for read in reads[1:]:
         assert read.cancel()
     proxy.up = Flow.PASS
-    assert reads[0].result(30).value == b"1"
+    assert reads[0].result(HANG).value == b"1"
     wait_until(lambda: not pipeline._exchange.owed, "all have had their answers")
 
 
@@ -57,7 +60,7 @@ def test_node_that_does_not_know_such_streams_gets_each_call_by_itself(held):
     pipeline.end(pipeline._exchange, rpc.Status(rpc.UNIMPLEMENTED, "no such method"))
     assert pipeline.call("/holdfast.v1.State/GetState", 1.0, b"") is None
     proxy.up = Flow.PASS
-    assert {read.result(30).value for read in reads} == {b"1"}
+    assert {read.result(HANG).value for read in reads} == {b"1"}
 
 
 def test_stream_that_ends_is_opened_anew(held):
@@ -65,10 +68,10 @@ def test_stream_that_ends_is_opened_anew(held):
     before = pipeline._exchange
     before.on_end(None)  # as a node does that stops in good order
     proxy.up = Flow.PASS
-    assert {read.result(30).value for read in reads} == {b"1"}
-    answered = pipeline.call("/holdfast.v1.Cluster/KeepSession", 5.0, b"")
+    assert {read.result(HANG).value for read in reads} == {b"1"}
+    answered = pipeline.call("/holdfast.v1.Cluster/KeepSession", HANG, b"")
     with pytest.raises(rpc.Status):
-        answered.result(30)
+        answered.result(HANG)
     assert pipeline._exchange is not before
 
 
@@ -81,9 +84,9 @@ def test_long_requests_go_by_themselves(held):
 def test_call_goes_at_once_by_itself_and_together_with_those_beside_it(pair):
     pipeline = Link(loop.here(), pair.connection, "n1:7480").pipeline
     stands_still, goes_on = threading.Event(), threading.Event()
-    loop.here().call_soon(lambda: stands_still.set() or goes_on.wait(60))
+    loop.here().call_soon(lambda: stands_still.set() or goes_on.wait(HANG))
     try:
-        assert stands_still.wait(60)
+        assert stands_still.wait(HANG)
         pipeline.call("/alone", 9.0, b"")
         pair.peer.await_event(DataReceived)
         for _ in range(3):
@@ -114,7 +117,7 @@ def test_calls_for_another_cluster_have_a_stream_of_their_own(pair):
     pair.peer.flush()
     streams = [event.stream_id for event in opened]
     expected = [streams[0], streams[1], streams[1], streams[2]]
-    assert [int(answer.result(10)) for answer in answers] == expected
+    assert [int(answer.result(HANG)) for answer in answers] == expected
 
 
 def _messages(peer):

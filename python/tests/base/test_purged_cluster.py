@@ -12,7 +12,7 @@ WRITES = 40
 
 # Objects of both clusters have the same ids, and before level 2 sessions had too.
 def test_program_goes_on_when_its_cluster_was_deleted_and_another_one_formed():
-    with run_cluster(is_replaceable=True) as cluster:
+    with run_cluster() as cluster:
         survivor = cluster.client()
         old_id = survivor.state.get_object_id("survivor", "A")
         for nth in range(WRITES // 2):

@@ -12,10 +12,9 @@ from hyperframe.frame import DataFrame, RstStreamFrame
 
 from holdfast._engine import rpc
 from holdfast._engine.h2_client import STREAM_WINDOW_BYTES
-from tests.support.scale import scale
+from tests.support.scale import HANG, scale
 from tests.support.tls import TOKEN
 
-SECONDS = 10.0
 HEADERS = rpc.Headers("n1:7480", "holdfast-python")
 
 
@@ -47,7 +46,7 @@ def test_request_is_as_grpc_says(pair, is_secured):
     ]
     assert pair.peer.await_event(DataReceived).data == enveloped(b"request")
     pair.peer.answer(1, enveloped(b"response"))
-    assert answered.result(SECONDS) == b"response"
+    assert answered.result(HANG) == b"response"
 
 
 def test_time_outs_do_not_push_headers_out_of_the_table(pair):
@@ -55,7 +54,7 @@ def test_time_outs_do_not_push_headers_out_of_the_table(pair):
         answered = ask(pair, seconds=9 - n / 1000)
         pair.peer.await_requests(n + 1)
         pair.peer.answer(2 * n + 1, enveloped(b""))
-        assert answered.result(SECONDS) == b""
+        assert answered.result(HANG) == b""
     known = [name for name, _ in pair.peer.h2.decoder.header_table.dynamic_entries]
     assert sorted(known) == [b":authority", b":path", b"content-type", b"te", b"user-agent"]
 
@@ -104,7 +103,7 @@ def test_answers_that_are_none(pair, status, data, trailers, code, message, deta
         pair.peer.headers(1, trailers, "END_STREAM"),
     )
     with pytest.raises(rpc.Status) as failed:
-        answered.result(SECONDS)
+        answered.result(HANG)
     found = failed.value
     assert (found.code, found.details) == (code, details)
     assert message in found.message
@@ -120,7 +119,7 @@ def test_reset_says_whether_a_request_was_sent(pair, code, is_sent):
     pair.peer.await_requests(1)
     pair.peer.send(RstStreamFrame(1, code))
     with pytest.raises(rpc.Status) as failed:
-        answered.result(SECONDS)
+        answered.result(HANG)
     assert failed.value.code == rpc.UNAVAILABLE
     assert (failed.value.is_sent, failed.value.is_local) == (is_sent, True)
 
@@ -130,7 +129,7 @@ def test_closed_connection_sends_nothing(pair):
     pair.connection.close("closed")
     pair.peer.await_close()
     with pytest.raises(rpc.Status) as failed:
-        ask(pair).result(SECONDS)
+        ask(pair).result(HANG)
     assert (failed.value.is_sent, failed.value.is_local) == (False, True)
     with pytest.raises(rpc.Status) as failed:
         open_stream(pair)
@@ -155,7 +154,7 @@ def test_responses_come_one_at_a_time(pair):
         DataFrame(1, sent[9:]),
         pair.peer.headers(1, [("grpc-status", "0")], "END_STREAM"),
     )
-    received = [messages.receive().result(SECONDS) for _ in range(5)]
+    received = [messages.receive().result(HANG) for _ in range(5)]
     assert received == [b"one", b"", b"three", None, None]
 
 
@@ -167,9 +166,9 @@ def test_broken_stream_says_so_behind_its_responses(pair):
         DataFrame(1, enveloped(b"one") + enveloped(b"two")[:-1]),
         pair.peer.headers(1, [("grpc-status", "0")], "END_STREAM"),
     )
-    assert messages.receive().result(SECONDS) == b"one"
+    assert messages.receive().result(HANG) == b"one"
     with pytest.raises(rpc.Status, match="incomplete"):
-        messages.receive().result(SECONDS)
+        messages.receive().result(HANG)
 
 
 def test_responses_that_nobody_asks_for_take_room(pair):
@@ -196,7 +195,7 @@ def test_responses_that_nobody_asks_for_take_room(pair):
         while sending and not received.done():
             pair.peer.read()
             send_more()
-        assert received.result(SECONDS) == message
+        assert received.result(HANG) == message
     messages.cancel()
     pair.peer.await_event(StreamReset)
 
@@ -207,5 +206,5 @@ def test_cancelled_stream_ends_who_waits(pair):
     waiting = messages.receive()
     messages.cancel()
     with pytest.raises(CancelledError):
-        waiting.result(SECONDS)
+        waiting.result(HANG)
     assert pair.peer.await_event(StreamReset).error_code == ErrorCodes.CANCEL

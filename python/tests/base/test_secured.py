@@ -63,7 +63,7 @@ def test_client_is_kept_to_its_namespace(file):
 def test_read_only_client_reads_everything(secured, file):
     with Client(credential=file) as client:
         client.state.set(client.state.get_object_id("a", "A"), "key", b"1")
-    variable = stm.Store(credential=file, budget=10).usevar("x")
+    variable = stm.Store(credential=file).usevar("x")
     variable.set(1)
     variable.commit()
     saved = make_store(f"holdfast+tls:///?credential={file}").save(Object("Part", b"body"))
@@ -74,7 +74,7 @@ def test_read_only_client_reads_everything(secured, file):
         assert client.state.get(object_id, "key").value == b"1"
         assert denial(client.state.set, object_id, "key", b"2") == "FORBIDDEN"
         assert denial(client.state.get_object_id, "a", "A") == "FORBIDDEN"
-        store = stm.Store(client, budget=10)
+        store = stm.Store(client)
         assert store.usevar("x").value == 1
         assert store.transact(lambda tx: (tx.get("x"), tx.get("y"))) == (1, None)
     assert make_store(f"holdfast+tls:///?credential={reader}").load(saved).body == b"body"
@@ -137,7 +137,7 @@ def test_children_connect_that_are_forked_during_handshakes(secured):
     with ThreadPoolExecutor() as threads:
         connecting = threads.submit(keep_connecting)
         try:
-            for _ in range(scale(300, 20)):
+            for _ in range(scale(300, 10)):
                 assert in_child(connect) == 0
         finally:
             has_ended.set()

@@ -11,6 +11,7 @@ from holdfast._engine import boottime, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.session import UNDECIDED_MAX, Session
 from holdfast._wire.common_pb2 import WriteContext
+from tests.support.scale import HANG
 
 
 @pytest.fixture
@@ -71,7 +72,7 @@ def test_write_257_waits_for_the_first_one(session):
     waiting = task.start(session.allot(Deadline(60.0)))
     assert not waiting.done()
     first.decide(was_carried_out=True)
-    assert waiting.result(10).number == UNDECIDED_MAX + 1
+    assert waiting.result(HANG).number == UNDECIDED_MAX + 1
 
 
 # Those who gave up waiting do not take the place of those who wait.
@@ -81,7 +82,7 @@ def test_place_of_one_that_stopped_waiting_goes_to_the_next(session):
     patient = task.start(session.allot(Deadline(60.0)))
     assert impatient.cancel()
     held[0].decide(was_carried_out=True)
-    assert patient.result(10).number == UNDECIDED_MAX + 1
+    assert patient.result(HANG).number == UNDECIDED_MAX + 1
 
 
 def test_forgotten_write_is_given_up(session):

@@ -6,12 +6,14 @@ import logging
 import threading
 import time
 from concurrent.futures import CancelledError, Future
+from types import SimpleNamespace
 
 import pytest
 
 from holdfast._engine import loop, task
 from holdfast._engine.task import Mailbox, Signal, wait
 from tests.support.cluster import wait_until
+from tests.support.scale import HANG, NEVER, bound
 
 
 def test_result_and_error_come_out_of_the_future():
@@ -51,7 +53,7 @@ def test_coroutine_goes_on_where_what_it_awaits_is_done():
 
     asked = task.start(where())
     loop.here().call_soon(lambda: awaited.set_result(None))
-    assert asked.result(10) == "holdfast"
+    assert asked.result(HANG) == "holdfast"
 
 
 # It is told once, so that it can wait again to clean up.
@@ -121,9 +123,9 @@ def test_following_leaves_the_followed_alone():
 def test_within_gives_the_result_or_cancels():
     quick, slow = Future(), Future()
     quick.set_result(1)
-    assert task.start(task.within(10.0, quick)).result(0) == 1
+    assert task.start(task.within(HANG, quick)).result(0) == 1
     with pytest.raises(TimeoutError):
-        task.start(task.within(0.01, slow)).result(10)
+        task.start(task.within(0.01, slow)).result(HANG)
     assert slow.cancelled()
 
 
@@ -136,23 +138,27 @@ def test_signal_is_told_once_and_to_all():
     signal.tell(2)
     assert (before.result(0), signal.waiter().result(0), signal.told) == (1, 1, 1)
     assert not forgotten.done()
-    assert task.start(Signal().wait(0.01)).result(10) is None
+    assert task.start(Signal().wait(0.01)).result(HANG) is None
 
 
 def test_mailbox_hands_out_in_order_and_waits_for_a_time():
     mailbox = Mailbox()
-    assert task.start(mailbox.get(0.01)).result(10) is None
-    waiting = task.start(mailbox.get(10.0))
+    assert task.start(mailbox.get(0.01)).result(HANG) is None
+    waiting = task.start(mailbox.get(HANG))
     for n in (1, 2):
         mailbox.put(n)
     assert waiting.result(0) == 1
-    assert task.start(mailbox.get(10.0)).result(0) == 2
+    assert task.start(mailbox.get(HANG)).result(0) == 2
 
 
-def test_timers_go_off_in_order_unless_they_are_cancelled():
-    here, fired = loop.here(), []
-    timers = [here.call_later(n / 50, lambda n=n: fired.append(n)) for n in (30, 10, 20)]
+def test_timers_go_off_in_order_unless_they_are_cancelled(monkeypatch):
+    now = time.monotonic()
+    # The clock stands still while the timers are set.
+    monkeypatch.setattr(loop, "time", SimpleNamespace(monotonic=lambda: now))
+    own, fired = loop.Loop(), []
+    timers = [own.call_later(n / 1000, lambda n=n: fired.append(n)) for n in (30, 10, 20)]
     timers[2].cancel()
+    monkeypatch.setattr(loop, "time", time)
     wait_until(lambda: len(fired) == 2, "two have gone off")
     assert fired == [10, 30]
 
@@ -174,16 +180,18 @@ def test_callback_that_fails_is_logged_and_ends_nothing_else(caplog):
     with caplog.at_level(logging.ERROR, "holdfast"):
         here.call_soon(fail)
         here.call_soon(ran.set)
-        assert ran.wait(10)
+        assert ran.wait(HANG)
     assert "a callback failed" in caplog.text
 
 
 # A loop that sleeps for long is woken for what is due sooner.
 def test_sleeping_loop_is_woken():
-    here = loop.here()
+    # The shared loop would be woken by the timers of other tests.
+    here = loop.Loop()
+    here.call_later(NEVER, list)
     wait_until(lambda: here._asleep_until > time.monotonic(), "it sleeps")
     ran = threading.Event()
     began = time.monotonic()
     here.call_later(0.01, ran.set)
-    assert ran.wait(10)
-    assert time.monotonic() - began < 5
+    assert ran.wait(HANG)
+    assert time.monotonic() - began < bound(5)

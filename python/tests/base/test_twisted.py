@@ -16,6 +16,7 @@ from holdfast.lease import Loss
 from holdfast.twisted import Client
 from holdfast.watch import StateFilter
 from tests.support.plain import check_plain
+from tests.support.scale import HANG, lasting
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +28,7 @@ def reactor_thread():
     thread.start()
     yield thread
     reactor.callFromThread(reactor.stop)
-    thread.join(10)
+    thread.join(HANG)
 
 
 @pytest.fixture
@@ -44,7 +45,7 @@ def run(cluster, namespace, reactor_thread):
 
         def start():
             assert threading.current_thread() is reactor_thread
-            return defer.ensureDeferred(main()).addTimeout(60, reactor)
+            return defer.ensureDeferred(main()).addTimeout(HANG, reactor)
 
         blockingCallFromThread(reactor, start)
 
@@ -58,7 +59,7 @@ def test_import_and_constructor_do_nothing():
         "assert 'twisted.internet.reactor' not in sys.modules; "
         "assert threading.active_count() == 1"
     )
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=HANG)
 
 
 def test_operations_give_deferreds(run, reactor_thread):
@@ -119,10 +120,10 @@ def test_cancelled_deferred_gives_its_call_up(run):
 # M5: renewals do not wait for the reactor.
 def test_lease_outlives_a_reactor_that_is_held_up(run):
     async def check(client):
-        lease = await client.hold_lease("one", Instance.random(), 1.0)
+        lease = await client.hold_lease("one", Instance.random(), lasting(1.0))
         is_lost = threading.Event()
         lease.on_lost(lambda _: is_lost.set())
-        assert not is_lost.wait(1.2)  # the reactor does not run meanwhile
+        assert not is_lost.wait(1.2 * lasting(1.0))  # the reactor does not run meanwhile
         lease.check()
         lost = lease.lost()
         await client.masters.set_state(lease.master_id, False)

@@ -18,7 +18,9 @@ from h2.events import DataReceived, RequestReceived
 from holdfast import Client, NotApplied, OutcomeUnknown, Refused, Unavailable
 from holdfast._engine import rpc
 from holdfast._wire import calls
+from tests.support.patience import hurried
 from tests.support.peer import Peer
+from tests.support.scale import HANG, NEVER, expiring
 from tests.support.status import encoded_status
 
 VECTORS = json.loads(
@@ -56,7 +58,7 @@ class Connection(socketserver.BaseRequestHandler):
         if call in (calls.SET_STATE, calls.GET_STATE):
             fate = fates[min(len(seen), len(fates) - 1)]
             seen.append(call.request.FromString(message))
-            time.sleep(max(0.0, self.server.holds_until - time.monotonic()))
+            time.sleep(self.server.holds_for)
         if call is None:
             self.fail(stream, rpc.UNIMPLEMENTED)
         elif fate == "answer":
@@ -79,16 +81,21 @@ class Connection(socketserver.BaseRequestHandler):
 @pytest.fixture
 def node(script):
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Connection) as node:
-        node.fates, node.seen, node.holds_until = script["fates"], [], 0.0
+        node.fates, node.seen, node.holds_for = script["fates"], [], 0.0
         threading.Thread(target=node.serve_forever, args=(0.01,), daemon=True).start()
         yield node
         node.shutdown()
 
 
 @pytest.mark.parametrize("script", VECTORS["scripts"], ids=lambda script: script["name"])
-def test_script_ends_in_its_outcome(script, node):
+@pytest.mark.usefixtures("early_last_copy")
+def test_script_ends_in_its_outcome(script, node, monkeypatch):
+    if "silence" not in script["fates"]:
+        # A node that is only late gets no further copy.
+        monkeypatch.setattr("holdfast._engine.copies.ATTEMPT_SECONDS", NEVER)
     copies, is_write = script["copies"], script["call"] == "write"
-    with Client(f"127.0.0.1:{node.server_address[1]}", deadline=20 if copies else 0.5) as client:
+    deadline = HANG if copies else expiring(0.5)
+    with Client(f"127.0.0.1:{node.server_address[1]}", deadline=deadline) as client:
         try:
             client.state.set(1, "key", b"value") if is_write else client.state.get(1, "key")
             reported = "answered"
@@ -105,9 +112,9 @@ def test_script_ends_in_its_outcome(script, node):
 # The no to a copy that is sent just before the deadline would come too late.
 @pytest.mark.parametrize("script", [{"fates": ["answer", "no leader"]}], ids=["held"])
 def test_late_no_is_not_followed_by_another_copy(node):
-    with Client(f"127.0.0.1:{node.server_address[1]}", deadline=1.5) as client:
+    with Client(f"127.0.0.1:{node.server_address[1]}") as client:
         client.state.set(1, "key", b"opens the session")
-        node.holds_until = time.monotonic() + 1.5 - 0.09
-        with pytest.raises((NotApplied, OutcomeUnknown)):
+        node.holds_for = expiring(1.5) - 0.09
+        with hurried(expiring(1.5), client), pytest.raises((NotApplied, OutcomeUnknown)):
             client.state.set(1, "key", b"value")
     assert len(node.seen) == 2

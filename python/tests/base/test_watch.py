@@ -11,6 +11,7 @@ import pytest
 from holdfast import Client, Compacted, CreationLost, NotApplied, Unavailable
 from holdfast._engine import task
 from holdfast.instance import Instance
+from holdfast.lease import Loss
 from holdfast.watch import (
     ChangeSourceChanged,
     ChangeSourceFilter,
@@ -23,8 +24,9 @@ from holdfast.watch import (
 )
 from tests.support.cluster import run_cluster, wait_until
 from tests.support.fork import in_child
+from tests.support.patience import hurried
 from tests.support.proxy import Flow
-from tests.support.scale import bound, report, scale
+from tests.support.scale import HANG, NEVER, bound, expiring, lasting, report, scale
 
 
 # W1
@@ -70,11 +72,14 @@ def test_filters_and_where_to_begin(client):
 
 # W1, W2: a stream that breaks or falls silent goes on, on another node.
 @pytest.mark.parametrize("fault", ["cut", "hold", "kill"])
-def test_watch_goes_on_elsewhere(hidden_cluster, namespace, fault):
+def test_watch_goes_on_elsewhere(request, namespace, fault):
+    hidden_cluster = request.getfixturevalue(
+        "electing_cluster" if fault == "kill" else "hidden_cluster"
+    )
     rounds = scale(20, 1)
     with (
         hidden_cluster.client(namespace=namespace) as client,
-        hidden_cluster.direct_client(namespace=namespace, deadline=20.0) as writer,
+        hidden_cluster.direct_client(namespace=namespace, deadline=HANG) as writer,
     ):
         object_id = writer.state.get_object_id("a", "A")
         watch = client.watch(StateFilter(object_id))
@@ -103,7 +108,9 @@ def test_watch_goes_on_elsewhere(hidden_cluster, namespace, fault):
 
 
 # B2: a child goes on with a stream of its own, from where its parent was, and so does the parent.
-def test_watch_goes_on_in_a_forked_child(client):
+def test_watch_goes_on_in_a_forked_child(client, monkeypatch):
+    # The child must not wait until its parent's stream counts as silent.
+    monkeypatch.setattr("holdfast.watch._SILENCE_SECONDS", NEVER)
     object_id = client.state.get_object_id("a", "A")
     watch = client.watch(StateFilter(object_id))
     client.state.set(object_id, "key", b"0")
@@ -138,12 +145,12 @@ def test_history_is_bounded_and_says_where_it_begins():
 
 
 def test_watch_says_when_no_node_can_be_reached(hidden_cluster, namespace):
-    with hidden_cluster.client(namespace=namespace, deadline=0.5) as client:
+    with hidden_cluster.client(namespace=namespace) as client:
         object_id = client.state.get_object_id("a", "A")
         with client.watch(StateFilter(object_id)) as watch:
             for proxy in hidden_cluster.proxies:
                 proxy.refuse()
-            with pytest.raises(Unavailable, match="refused"):
+            with hurried(expiring(0.5), client), pytest.raises(Unavailable, match="refused"):
                 watch.next()
             hidden_cluster.mend()
             client.state.set(object_id, "key", b"1")
@@ -202,6 +209,7 @@ def test_creator_keeps_its_right_and_is_told_when_it_is_lost(client):
         wait_until(lambda: creator._life.until > began_until[0] + 0.3, "it is renewed")
         client.state.set(object_id, "key", b"plain")
         wait_until(lambda: not creator.is_live, "it is told", bound(1))
+        assert creator._life.loss() == Loss.ENDED
         return b"made"
 
     began_until = [0.0]
@@ -210,7 +218,7 @@ def test_creator_keeps_its_right_and_is_told_when_it_is_lost(client):
         began_until[0] = creator._life.until
         return create(creator)
 
-    created = client.state.create_exclusive(object_id, "key", note_and_create, ttl=1.0)
+    created = client.state.create_exclusive(object_id, "key", note_and_create, ttl=lasting(1.0))
     assert (created.created, created.value) == (False, b"plain")
 
 
@@ -229,7 +237,7 @@ def test_whoever_waits_for_a_creator_gives_up_in_time(client, cluster):
             target=lambda: other.state.create_exclusive(object_id, "key", create)
         )
         creating.start()
-        assert has_right.wait(10)
+        assert has_right.wait(HANG)
         try:
             with pytest.raises(NotApplied, match="still creating"):
                 client.state.create_exclusive(object_id, "key", lambda _: b"2", wait=0.3)

@@ -1,4 +1,4 @@
-"""One installation of Buildbot, and one pair of masters that most tests of the plug-in share.
+"""One installation of Buildbot, and a pair of masters that the tests of a file share.
 
 Starting a master takes more than a second of processor time. So tests leave the pair as they
 found it, or with masters that ``pair.start()`` starts again.
@@ -7,8 +7,6 @@ found it, or with masters that ``pair.start()`` starts again.
 from __future__ import annotations
 
 import pytest
-
-from tests.support.cluster import run_cluster
 
 from .masters import LEASE, Pair, Repository, Site, git_source, holdfast
 
@@ -27,22 +25,27 @@ def site(tmp_path_factory):
     return Site(tmp_path_factory.mktemp("site"))
 
 
-@pytest.fixture(scope="session")
-def breakable():
-    """The cluster of ``pair``; whole when a test ends."""
-    with run_cluster(is_replaceable=True) as own:
-        yield own
+@pytest.fixture(scope="module")
+def pair_cluster(cluster):
+    """The cluster of ``pair``."""
+    return cluster
 
 
-@pytest.fixture(scope="session")
-def _pair(breakable, site, tmp_path_factory):
+@pytest.fixture(scope="module")
+def pair_namespace(request):
+    """The namespace of ``pair``."""
+    return request.path.stem
+
+
+@pytest.fixture(scope="module")
+def _pair(pair_cluster, pair_namespace, site, tmp_path_factory):
     repository = Repository(tmp_path_factory.mktemp("pair") / "repository")
-    config = holdfast(breakable, "pair", lease=LEASE, watchdog=WATCHDOG)
+    config = holdfast(pair_cluster, pair_namespace, lease=LEASE, watchdog=WATCHDOG)
     config += git_source(repository) + SCHEDULERS
-    config += f"from tests.buildbot import cut; cut.install(basedir, {breakable.text!r})\n"
+    config += f"from tests.buildbot import cut; cut.install(basedir, {pair_cluster.text!r})\n"
     # As often as it shows itself, and some times more, the plug-in looks into the database.
     config += "from tests.buildbot.heart import beat; beat(12)\n"
-    both = Pair(site.master("pair-a", config), site.master("pair-b", config))
+    both = Pair(*(site.master(f"{pair_namespace}-{name}", config) for name in "ab"))
     yield both
     both.stop()
 

@@ -15,7 +15,8 @@ import textwrap
 import time
 from pathlib import Path
 
-from tests.support.scale import scale
+from tests.support.cluster import wait_until
+from tests.support.scale import HANG, lasting, scale
 
 from .probe import ANSWER, REQUEST
 from .stamped import STAMPS
@@ -23,7 +24,7 @@ from .stamped import STAMPS
 PYTHON = Path(__file__).parents[2]
 BUILDBOT = [sys.executable, "-c", "from buildbot.scripts.runner import run; run()"]
 
-LEASE = scale(3.0, 1.5)
+LEASE = lasting(scale(3.0, 1.5))
 """Of masters that are killed, in seconds."""
 
 CONFIG = """
@@ -47,17 +48,6 @@ c['services'] = [Probe()]
 def now():
     """The clock of the stamps, in seconds."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
-def wait_until(what, within, why):
-    """Waits for a condition to hold, at most so many seconds; returns what it says."""
-    end = time.monotonic() + within
-    while True:
-        found = what()
-        if found:
-            return found
-        assert time.monotonic() < end, why() if callable(why) else why
-        time.sleep(0.01)
 
 
 class Repository:
@@ -181,17 +171,17 @@ class Master:
         )
         return self
 
-    def wait_running(self, within=180):
+    def wait_running(self, within=HANG):
         """Waits until the start that was begun last is over."""
         self.wait_log("BuildMaster is running", within)
         return self
 
-    def wait_log(self, text, within=180):
+    def wait_log(self, text, within=HANG):
         """Waits for a text in the log since the last start."""
         wait_until(
             lambda: text in self.log()[self._log_from :] or self.process.poll() is not None,
-            within,
             lambda: f"no {text!r} in {self.path}: {self.log()[self._log_from :][-6000:]}",
+            within,
         )
         assert text in self.log()[self._log_from :], f"{self.path} has ended: {self.log()[-6000:]}"
 
@@ -230,9 +220,12 @@ class Master:
             reactor.callLater(0, freeze)
             """
         )
-        status = Path(f"/proc/{self.process.pid}/stat")
-        wait_until(lambda: status.read_text().rpartition(") ")[2][0] == "T", 30, "it polls on")
+        wait_until(self.is_halted, "it polls on")
         return now()
+
+    def is_halted(self):
+        """Whether its process is stopped (SIGSTOP), or has ended and was not waited for."""
+        return Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(") ")[2][0] in "TZ"
 
     def kill(self):
         """Ends it the hard way; returns when."""
@@ -240,7 +233,7 @@ class Master:
         self.process.wait()
         return at
 
-    def stop(self, within=60):
+    def stop(self, within=HANG):
         """Ends it in good order, if it runs."""
         self.begin_to_stop()
         self.wait_stopped(within)
@@ -251,7 +244,7 @@ class Master:
             self.signal(signal.SIGCONT)
             self.signal(signal.SIGTERM)
 
-    def wait_stopped(self, within=60):
+    def wait_stopped(self, within=HANG):
         """Waits until it has ended; ends it the hard way, and fails, if it does not."""
         if self.process is None:
             return
@@ -284,7 +277,7 @@ class Master:
         """When it began polls after a moment."""
         return [stamp for stamp in self.stamps() if stamp > at]
 
-    def ask(self, body, within=30):
+    def ask(self, body, within=HANG):
         """Runs the body of a coroutine in it, with ``master``; returns what it returns.
 
         What it raises is returned as ``(name of the exception, traceback)``.
@@ -294,13 +287,13 @@ class Master:
         request = self.path / REQUEST
         request.with_suffix(".new").write_text(textwrap.dedent(body))
         request.with_suffix(".new").rename(request)
-        wait_until(answer.exists, within, lambda: f"no answer: {self.path}: {self.log()[-4000:]}")
+        wait_until(answer.exists, lambda: f"no answer: {self.path}: {self.log()[-4000:]}", within)
         found = json.loads(answer.read_text())
         return found["returned"] if "returned" in found else (found["raised"], found["text"])
 
     def changes(self):
         """The revisions of the changes in its database, in the order in which they came."""
-        database = sqlite3.connect(f"file:{self.path / 'state.sqlite'}?mode=ro", uri=True)
+        database = sqlite3.connect(f"file:{self.path / 'state.sqlite'}?mode=ro", HANG, uri=True)
         try:
             rows = database.execute("SELECT revision FROM changes ORDER BY changeid").fetchall()
         finally:
@@ -367,14 +360,14 @@ class Pair:
         is_first = max(first.stamps(), default=0.0) > max(second.stamps(), default=0.0)
         return (first, second) if is_first else (second, first)
 
-    def wait_poll(self, at, within=30, master=None):
+    def wait_poll(self, at, within=HANG, master=None):
         """Waits until one (or that one) has begun a poll after a moment; returns when that was."""
         polled = [master] if master is not None else self.masters
         return min(
             wait_until(
                 lambda: [stamp for one in polled for stamp in one.polls_since(at)],
-                within,
                 lambda: "\n".join(f"no poll: {one.path}: {one.log()[-4000:]}" for one in polled),
+                within,
             )
         )
 

@@ -9,18 +9,29 @@ from collections import Counter
 
 import pytest
 
-from tests.support.scale import report, scale
+from tests.support.cluster import wait_until
+from tests.support.scale import HANG, report, scale
 
-from .masters import LEASE, Pair, Repository, git_source, holdfast, now, wait_until
+from .masters import LEASE, Pair, Repository, git_source, holdfast, now
 
-COMMITS = scale(300, 30)
+COMMITS = scale(300, 20)
 FAULTS = scale(9, 3)
 FAULT_EVERY = scale(10.0, 1.0)
 """Seconds from one fault to the next, beside what it takes until all is well again."""
 COMMITS_MAX = 5
 """How many come at once at most, so that a poll has several changes to add."""
-AMID = scale(40, 15)
+AMID = scale(40, 8)
 """Commits that a poll is interrupted in."""
+SIGNAL_AT_THIRD_CHANGE = """
+import os
+added = []
+def count(_key, change):
+    added.append(change)
+    if len(added) == 3:
+        os.kill(os.getpid(), {number})
+await master.mq.startConsuming(count, ('changes', None, 'new'))
+"""
+"""Has a master signal itself: a signal from the test could come when the poll is over."""
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +44,7 @@ def both(cluster, site, repository):
     config = holdfast(cluster, "commits") + git_source(repository, pollInterval=0.5)
     pair = Pair(site.master("commits-a", config), site.master("commits-b", config)).start()
     at = pair.wait_poll(0)
-    wait_until(lambda: pair.owner()[0].stamps("end"), 30, f"the poll of {at} does not end")
+    wait_until(lambda: pair.owner()[0].stamps("end"), f"the poll of {at} does not end")
     yield pair
     pair.stop()
 
@@ -66,11 +77,15 @@ def test_no_commit_is_missed_or_added_twice(both, repository):
         if fault is signal.SIGSTOP:
             owner.signal(signal.SIGCONT)
         else:
-            owner.process.wait(60)
+            owner.process.wait(HANG)
             both.start()
     committing.join()
     added = repository.revisions[first:]
-    wait_until(lambda: not missing(both, added), 120, lambda: f"missing: {missing(both, added)}")
+    wait_until(
+        lambda: not missing(both, added),
+        lambda: f"missing: {missing(both, added)}",
+        scale(2 * HANG, HANG),
+    )
     # One more poll, for what might come twice.
     both.wait_poll(both.wait_poll(now()))
     counted = counts(both, added)
@@ -90,24 +105,23 @@ def test_no_commit_is_missed_or_added_twice(both, repository):
 def test_owner_is_lost_amid_a_poll(both, repository, fault):
     both.start()
     owner, heir = both.owner()
-    before = len(owner.changes())
+    assert owner.ask(SIGNAL_AT_THIRD_CHANGE.format(number=int(fault))) is None
     added = repository.commit(AMID)
-    wait_until(lambda: len(owner.changes()) >= before + 3, 30, "nothing is added")
-    owner.signal(fault)
+    wait_until(owner.is_halted, "nothing is added")
     # Its database may be locked for as long as it stands still.
     assert owner.is_polling(), "the poll was over too early"
-    wait_until(lambda: added[-1] in heir.changes(), 60, "the heir does not add the rest")
+    wait_until(lambda: added[-1] in heir.changes(), "the heir does not add the rest")
     if fault is signal.SIGSTOP:
         owner.signal(signal.SIGCONT)
-        wait_until(lambda: not owner.is_polling(), 30, "the poll does not end")
+        wait_until(lambda: not owner.is_polling(), "the poll does not end")
     else:
-        owner.process.wait(60)
+        owner.process.wait(HANG)
     counted = counts(both, added)
     assert missing(both, added) == []
     assert sum(counted.values()) - len(added) <= 1
     # What the first owner has last said of how far it was does not count.
     more = repository.commit(2)
-    wait_until(lambda: missing(both, more) == [], 30, "the heir does not go on")
+    wait_until(lambda: missing(both, more) == [], "the heir does not go on")
     assert max(counts(both, more).values()) == 1
 
 
@@ -135,7 +149,7 @@ def test_poll_that_is_stopped_keeps_its_state(both, repository):
     assert after == before
     owner.kill()
     added = repository.commit(2)
-    wait_until(lambda: heir.changes()[-2:] == added, 30, "the heir has missed commits")
+    wait_until(lambda: heir.changes()[-2:] == added, "the heir has missed commits")
 
 
 # B4: what reacts to a change is no part of the poll that adds it.

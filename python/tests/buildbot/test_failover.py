@@ -4,31 +4,42 @@ from __future__ import annotations
 
 import signal
 
+import pytest
 from buildbot.data import masters as buildbot_masters
 from buildbot.util.service import ClusteredBuildbotService
 
-from tests.support.scale import bound, report, scale, summary
+from tests.support.cluster import wait_until
+from tests.support.scale import HANG, bound, report, scale, summary
 
-from .masters import LEASE, now, wait_until
+from .masters import LEASE, now
 
 HEARTBEAT = 60.0
 """Of Buildbot, in seconds: a literal in ``BuildMaster.create_child_services``."""
+
+
+@pytest.fixture
+def claimant(pair_cluster, pair_namespace):
+    """Gives the claim on the pair's change source as the cluster has it, or None."""
+    with pair_cluster.client(namespace=pair_namespace) as client:
+        yield lambda: client.changesources.list_changesources()[0].claimant
 
 
 # B4: one of them polls, and goes on to.
 def test_exactly_one_master_polls(pair):
     turns = len(pair.turns())
     at = now()
-    wait_until(lambda: len(pair.owner()[0].polls_since(at)) >= scale(5, 2), 30, "no more polls")
+    wait_until(lambda: len(pair.owner()[0].polls_since(at)) >= scale(5, 2), "no more polls")
     assert len(pair.turns()) == turns
 
 
 # M7, B7: after kill -9 the other master has polled within the lease and half a second.
-def test_killed_owner_is_followed_within_its_lease(pair):
+def test_killed_owner_is_followed_within_its_lease(pair, claimant):
     took = []
     for _ in range(scale(10, 1)):
         owner, heir = pair.start().owner()
         turns = len(pair.turns())
+        # It has the lease that it was configured with: the default never has so little left.
+        assert claimant().lease_remaining <= LEASE
         at = owner.kill()
         took.append(pair.wait_poll(at, master=heir) - at)
         assert len(pair.turns()) == turns + 1
@@ -43,14 +54,18 @@ def test_killed_owner_is_followed_within_its_lease(pair):
 
 
 # B6: a master that is stopped in good order hands over at once, and only when it polls no more.
-def test_stopped_owner_hands_over(pair):
+def test_stopped_owner_hands_over(pair, claimant):
     took = []
     for _ in range(scale(10, 1)):
         owner, heir = pair.start().owner()
+        held = claimant()
         at = owner.signal(signal.SIGTERM)
+        owner.process.wait(HANG)
+        # It has given its claim back; a lease that is left to expire would still hold it.
+        after = claimant()
+        assert after is None or after.token != held.token
         polled = pair.wait_poll(at, master=heir)
         took.append(polled - at)
-        owner.process.wait(60)
         assert max(owner.stamps("end")) <= polled, "the owner polled until after the hand-over"
     report("Buildbot, owner stopped (SIGTERM), until its heir has polled", summary(took))
     assert max(took) <= bound(0.3)

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import binary, run_cluster
-from tests.support.guide import ROOT, Guide, blocks
+from tests.support.checkout import ROOT, binary
+from tests.support.cluster import planned_cluster
+from tests.support.guide import Guide, blocks
 from tests.support.tls import files_with_secret
 
 
@@ -26,9 +27,7 @@ def installed(site):
 
 
 def test_all_blocks_of_the_guide_run(installed, tmp_path):
-    with run_cluster() as cluster:
-        # The page starts it.
-        cluster.down()
+    with planned_cluster() as cluster:
         try:
             with Guide(tmp_path, cluster.endpoints, cluster.environment, **installed) as guide:
                 for block in blocks(ROOT / "docs" / "guide-buildbot.md"):

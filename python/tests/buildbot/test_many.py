@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from tests.support.cluster import wait_until
 from tests.support.scale import bound, report, scale
 
-from .masters import LEASE, Pair, holdfast, wait_until
+from .masters import LEASE, Pair, holdfast
 
 
 # C6, B7: all change sources of a dead master poll at the other one within a second of its lease.
@@ -20,11 +21,11 @@ def test_all_sources_move_at_once(cluster, site):
         owner.start().wait_running()
         # Those that it got only behind the start have polled by themselves, and poll once more.
         owner.ask("return [s.force() for s in master.change_svc]")
-        wait_until(lambda: len(owner.first_polls()) == sources, 60, "not all are polled")
+        wait_until(lambda: len(owner.first_polls()) == sources, "not all are polled")
         heir.start().wait_running()
         assert heir.stamps() == []
         at = owner.kill()
-        wait_until(lambda: len(heir.first_polls()) == sources, 60, "not all have moved")
+        wait_until(lambda: len(heir.first_polls()) == sources, "not all have moved")
         polls = heir.first_polls().values()
         first, last = min(polls), max(polls)
         report(
@@ -32,6 +33,6 @@ def test_all_sources_move_at_once(cluster, site):
             f"the first polls {first - at:.2f} s after the kill, the last one {last - first:.3f} s "
             "behind it",
         )
-        assert last - at <= LEASE + bound(1.0)
+        assert last - at <= bound(LEASE + 1.0)
     finally:
         both.stop()

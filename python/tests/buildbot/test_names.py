@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.cluster import wait_until
 from tests.support.scale import bound
-
-from .masters import wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -112,5 +111,5 @@ def test_housekeeping_is_harmless(pair):
     assert other.ask(body) is None
     assert owner.ask(body) is None
     polls = len(owner.stamps())
-    wait_until(lambda: len(owner.stamps()) > polls + 1, bound(5), "the owner does not poll")
+    wait_until(lambda: len(owner.stamps()) > polls + 1, "the owner does not poll", bound(5))
     assert len(pair.turns()) == turns

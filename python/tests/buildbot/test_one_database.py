@@ -6,9 +6,10 @@ import json
 
 import pytest
 
+from tests.support.cluster import wait_until
 from tests.support.scale import bound
 
-from .masters import LEASE, Pair, Repository, git_source, holdfast, now, wait_until
+from .masters import LEASE, Pair, Repository, git_source, holdfast, now
 
 HEARTBEAT = 3.0
 """Of the masters, in seconds; Buildbot's own is 60."""
@@ -58,7 +59,7 @@ def is_polled_once(masters, repository):
     before = len(masters[0].changes())
     at = now()
     added = repository.commit(2)
-    wait_until(lambda: len(masters[0].changes()) >= before + 2, 30, "no master polls")
+    wait_until(lambda: len(masters[0].changes()) >= before + 2, "no master polls")
     pair = Pair(*masters[:2])
     pair.wait_poll(pair.wait_poll(now()))
     polled = [master for master in masters if master.polls_since(at)]
@@ -72,14 +73,14 @@ def is_built(master):
     buildsets = await master.db.buildsets.getBuildsets()
     return any(newest.sourcestampid in one.sourcestamps for one in buildsets)
     """
-    return wait_until(lambda: master.ask(body), 30, "the newest change is not built")
+    return wait_until(lambda: master.ask(body), "the newest change is not built")
 
 
 # One master alone takes part; as soon as another one uses its database, neither does.
 def test_two_masters_with_the_plugin(masters, cluster, repository):
     first, second, _ = masters
     first.start().wait_running()
-    wait_until(lambda: owners(cluster), 30, "a master alone owns nothing")
+    wait_until(lambda: owners(cluster), "a master alone owns nothing")
     second.start().wait_running()
     for master, other in ((first, second), (second, first)):
         master.wait_log(SHARED, within=bound(3 * HEARTBEAT))
@@ -87,8 +88,8 @@ def test_two_masters_with_the_plugin(masters, cluster, repository):
         def names_the_other(master=master, other=other):
             return str(other.path) in (idle(cluster, master) or "")
 
-        wait_until(names_the_other, 10, "the cluster is not told why a master is idle")
-    wait_until(lambda: not owners(cluster), 10, "a master still owns something")
+        wait_until(names_the_other, "the cluster is not told why a master is idle")
+    wait_until(lambda: not owners(cluster), "a master still owns something")
     assert is_polled_once(masters, repository)
 
 
@@ -102,8 +103,8 @@ def test_other_master_is_gone(masters, cluster, repository):
         if one.id != master.masterid:
             await master.data.updates.masterStopped(name=one.name, masterid=one.id)
     """)
-    wait_until(lambda: owners(cluster), bound(3 * HEARTBEAT), "the first one stays idle")
-    wait_until(lambda: idle(cluster, first) is None, 10, "it still says that it is idle")
+    wait_until(lambda: owners(cluster), "the first one stays idle", bound(3 * HEARTBEAT))
+    wait_until(lambda: idle(cluster, first) is None, "it still says that it is idle")
     assert is_polled_once(masters, repository)
     assert is_built(first)
 
@@ -114,7 +115,7 @@ def test_other_master_is_without_the_plugin(masters, cluster, repository):
     at = now()
     stock.start().wait_running()
     first.wait_log(SHARED, within=bound(3 * HEARTBEAT))
-    wait_until(lambda: not owners(cluster), 10, "the first one still owns something")
+    wait_until(lambda: not owners(cluster), "the first one still owns something")
     assert stock.polls_since(at) == []
     assert is_polled_once([first, stock], repository)
     stock.kill()

@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.cluster import QUICK_ELECTIONS, run_cluster, wait_until
 from tests.support.scale import bound, report, scale
 
 from .cut import CUT
-from .masters import LEASE, now, wait_until
+from .masters import LEASE, now
 
 INTERVAL = 1.0
 """From one poll of the GitPoller to the next, in seconds."""
+
+
+@pytest.fixture(scope="module")
+def pair_cluster():
+    """Whole when a test ends."""
+    with run_cluster(elections=QUICK_ELECTIONS) as own:
+        yield own
 
 
 def longest_gap(pair, since, until):
@@ -21,14 +29,14 @@ def longest_gap(pair, since, until):
 
 # M7, G3: the leader is killed, and then each node, so also the one that the owner talks to.
 @pytest.mark.parametrize("node", scale(["leader", "n1", "n2", "n3"], ["leader"]))
-def test_polling_survives_a_node(breakable, pair, node):
+def test_polling_survives_a_node(pair_cluster, pair, node):
     turns = len(pair.turns())
     at = now()
-    breakable.local("kill", node)
+    pair_cluster.local("kill", node)
     try:
         pair.wait_poll(at + LEASE)
     finally:
-        breakable.up()
+        pair_cluster.up()
     gap = longest_gap(pair, at, now())
     report(f"Buildbot, {node} killed, longest time without a poll", f"{gap:.2f} s")
     assert gap <= bound(LEASE + INTERVAL)
@@ -60,9 +68,9 @@ def test_owner_is_cut_off(pair):
 
 
 # B5: masters start without a cluster, and one is active as soon as there is one.
-def test_start_without_a_cluster(breakable, pair):
+def test_start_without_a_cluster(pair_cluster, pair):
     pair.stop()
-    breakable.down()
+    pair_cluster.down()
     try:
         began = now()
         pair.start()
@@ -70,7 +78,7 @@ def test_start_without_a_cluster(breakable, pair):
         at = now()
         assert [one.polls_since(began) for one in pair.masters] == [[], []]
     finally:
-        breakable.up()
+        pair_cluster.up()
     back = now()
     active = pair.wait_poll(at) - back
     report("Buildbot, two masters start without a cluster", f"{started:.1f} s")
@@ -84,16 +92,16 @@ def test_start_without_a_cluster(breakable, pair):
 
 # G4, B6: the cluster was deleted, and another one formed at its ports (`down --purge` and `up`).
 # Running masters take their change sources there, and one of them polls.
-def test_masters_go_on_with_a_cluster_that_has_replaced_theirs(breakable, pair):
-    breakable.replace()
+def test_masters_go_on_with_a_cluster_that_has_replaced_theirs(pair_cluster, pair_namespace, pair):
+    pair_cluster.replace()
     back = now()
-    with breakable.client(namespace="pair") as client:
+    with pair_cluster.client(namespace=pair_namespace) as client:
 
         def owner():
             found = client.changesources.list_changesources(active=True)
             return found[0].claimant if found else None
 
-        claimant = wait_until(owner, 30, lambda: pair.masters[0].log()[-4000:])
+        claimant = wait_until(owner, lambda: pair.masters[0].log()[-4000:])
         taken = now()
         polled = pair.wait_poll(taken)
         report("Buildbot, cluster replaced, until one polls", f"{polled - back:.2f} s")

@@ -10,9 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from .forge import P4, SVN, Forge, Program
-from .masters import LEASE, Pair, holdfast, reconfigure, wait_until
+from tests.support.cluster import wait_until
+from tests.support.scale import HANG, lasting, scale
 
+from .forge import P4, SVN, Forge, Program
+from .masters import Pair, holdfast, reconfigure
+
+LEASE = lasting(scale(6.0, 3.0))
+"""In seconds; these masters run several programs at a time."""
 HG = str(Path(sys.executable).with_name("hg"))
 SOURCES = """
 import os
@@ -122,7 +127,7 @@ def both(cluster, site, places):
     first = site.master("pollers-a", places.config)
     # Its clone has more than what is polled, so revisions have other numbers than in the other one.
     places.hg.hg("clone", "-q", "-U", str(places.hg.path), str(first.path / "hg"))
-    second = site.master("pollers-b", holdfast(cluster, "pollers", lease=2 * LEASE) + places.config)
+    second = site.master("pollers-b", holdfast(cluster, "pollers", lease=LEASE) + places.config)
     pair = Pair(first, second)
     yield pair
     pair.stop()
@@ -137,7 +142,7 @@ def wait_added(both, revisions):
     def missing():
         return set(revisions) - set(added(both))
 
-    wait_until(lambda: not missing(), 60, lambda: f"not added: {missing()}")
+    wait_until(lambda: not missing(), lambda: f"not added: {missing()}")
 
 
 # B4: the plug-in goes on from what the master has seen without it, under whatever name it is kept.
@@ -154,10 +159,9 @@ def test_what_was_seen_is_not_announced_again(both, cluster, places):
     seen += ["github-1", "bitbucket-1", "gerrit-1", "101", "201"]
     wait_added(both, seen)
 
-    reconfigure(first, holdfast(cluster, "pollers", lease=2 * LEASE) + places.config)
+    reconfigure(first, holdfast(cluster, "pollers", lease=LEASE) + places.config)
     wait_until(
         lambda: first.ask("return [s.name for s in master.change_svc if not s.active]") == [],
-        30,
         "some are not owned",
     )
     first.ask(WAIT)
@@ -174,7 +178,7 @@ def test_owner_stands_still_between_seen_and_added(both, places):
     places.forge.may_answer.clear()
     places.forge.pulls = {1: 1, 2: 2}
     first.ask("for s in master.change_svc: getattr(s, 'force', lambda: None)()")
-    assert places.forge.asked_files.wait(30)
+    assert places.forge.asked_files.wait(HANG)
     first.signal(signal.SIGSTOP)
     places.forge.may_answer.set()
     wait_added(both, ["github-2", "bitbucket-2"])

@@ -14,7 +14,8 @@ from buildbot.config.master import MasterConfig
 
 import holdfast.buildbot
 from holdfast.buildbot import Holdfast
-from tests.support.scale import bound
+from tests.support.cluster import wait_until
+from tests.support.scale import HANG, bound
 
 from .masters import (
     BUILDBOT,
@@ -23,7 +24,6 @@ from .masters import (
     git_source,
     now,
     reconfigure,
-    wait_until,
 )
 from .masters import holdfast as plugin
 
@@ -41,11 +41,11 @@ def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
     both = Pair(site.master("hot-a", rarely), site.master("hot-b", rarely))
     try:
         for master in both.start().masters:
-            wait_until(lambda master=master: master.stamps("end"), 30, "stock does not poll")
+            wait_until(lambda master=master: master.stamps("end"), "stock does not poll")
         seen = repository.commit(2)
         for master in both.masters:
             master.ask("[source] = master.change_svc; source.force()")
-            wait_until(lambda master=master: master.changes() == seen, 30, "stock does not poll")
+            wait_until(lambda master=master: master.changes() == seen, "stock does not poll")
 
         # What nobody has seen yet is not taken for old by what is new.
         seen_by_owner = seen + repository.commit(2)
@@ -56,7 +56,7 @@ def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
         both.wait_poll(at, master=owner)
         added = repository.commit(2)
         seen_by_owner += added
-        wait_until(lambda: owner.changes() == seen_by_owner, 30, "the owner does not poll")
+        wait_until(lambda: owner.changes() == seen_by_owner, "the owner does not poll")
         assert other.polls_since(at) == []
         assert other.changes() == seen
 
@@ -90,7 +90,12 @@ def deaf():
 
 def run_buildbot(site, *args):
     return subprocess.run(
-        [*BUILDBOT, *args], env=site.env(), capture_output=True, text=True, check=False, timeout=60
+        [*BUILDBOT, *args],
+        env=site.env(),
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=HANG,
     )
 
 

@@ -4,26 +4,29 @@ from __future__ import annotations
 
 import shutil
 
-from tests.support.cluster import run_cluster
+from tests.support.cluster import QUICK_ELECTIONS, run_cluster, wait_until
 from tests.support.scale import report
 
-from .masters import LEASE, Pair, Repository, git_source, holdfast, now, wait_until
+from .masters import LEASE, Pair, Repository, git_source, holdfast, now
 
 
 def test_masters_go_on_after_a_recovery(site, tmp_path):
     repository = Repository(tmp_path / "repository")
-    with run_cluster() as cluster:
+    with run_cluster(elections=QUICK_ELECTIONS) as cluster:
         config = holdfast(cluster, "recovery", lease=LEASE) + git_source(repository)
         pair = Pair(site.master("recovery-a", config), site.master("recovery-b", config))
         try:
             pair.start()
             pair.wait_poll(pair.wait_poll(0) + 2)
+            owner, _ = pair.owner()
+            owner.forget_log()
             for node in cluster.nodes:
                 cluster.local("kill", node)
             survivor, *lost = (node["data_dir"] for node in cluster.nodes.values())
             for directory in lost:
                 shutil.rmtree(directory)
-            wait_until(lambda: not pair_polled(pair, now() - 2), 30, "the owner has stopped")
+            owner.wait_log("is not owned by this master any more")
+            wait_until(lambda: not owner.is_polling(), "the last poll does not end")
             # Only a poller that has its state back announces these; a new one starts behind them.
             repository.commit(3)
             cluster.run("recover", shutil.move(survivor, f"{survivor}.old"), "--into", survivor)
@@ -33,15 +36,11 @@ def test_masters_go_on_after_a_recovery(site, tmp_path):
                 "Buildbot, recovered node started, until one polls",
                 f"{pair.wait_poll(at) - at:.1f} s",
             )
-            wait_until(lambda: announced(pair) >= 3, 30, "the commits are announced")
+            wait_until(lambda: announced(pair) >= 3, "the commits are announced")
             pair.wait_poll(now() + 1)
             assert announced(pair) == 3
         finally:
             pair.stop()
-
-
-def pair_polled(pair, since):
-    return any(master.polls_since(since) for master in pair.masters)
 
 
 def announced(pair):

@@ -5,11 +5,11 @@ from __future__ import annotations
 import shutil
 
 from holdfast.buildbot.cluster import INSTANCE_FILE
-from tests.support.scale import bound
+from tests.support.scale import bound, lasting, scale
 
 from .masters import Pair, Repository, git_source, holdfast, now
 
-LEASE = 1.0
+LEASE = lasting(1.0)
 
 
 # M3: the first one does not notice; the second one takes its place when it is gone.
@@ -33,7 +33,7 @@ def test_second_master_of_a_name_is_refused(cluster, site, tmp_path):
 
         # Several of its tries later nothing has changed, and nothing more is said.
         first.forget_log()
-        until = now() + 3 * LEASE
+        until = now() + scale(3, 2) * LEASE
         both.wait_poll(until, master=first)
         assert second.stamps() == []
         assert second.log().count("a second master under the name") == 1

@@ -8,9 +8,10 @@ import pytest
 from buildbot.config import ConfigErrors
 
 from holdfast.buildbot import Holdfast
+from tests.support.cluster import wait_until
 from tests.support.tls import TOKEN, credential_text, files_with_secret
 
-from .masters import LEASE, Repository, git_source, now, reconfigure, wait_until
+from .masters import LEASE, Repository, git_source, now, reconfigure
 from .test_services import COUNTERS, FOUND
 
 IMPATIENT = "from holdfast.buildbot import ownership; ownership.REFUSED_S = 0.2\n"
@@ -35,14 +36,14 @@ def test_master_polls_whenever_its_file_is_right(secured, site, tmp_path):
     def polls_with(file):
         master.forget_log()
         shutil.copy(file, own)
-        master.wait_log("'git' is owned by this master", 60)
+        master.wait_log("'git' is owned by this master")
         at = now()
-        wait_until(lambda: master.polls_since(at), 60, master.log)
+        wait_until(lambda: master.polls_since(at), master.log)
         assert files_with_secret(master.path, own) == []
         master.forget_log()
 
     def is_denied(reason):
-        master.wait_log(f"no access to the cluster ({reason})", 60)
+        master.wait_log(f"no access to the cluster ({reason})")
 
     try:
         master.start().wait_running()

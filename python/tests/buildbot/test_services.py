@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 
+from tests.support.cluster import wait_until
+
 from .cut import CUT
-from .masters import holdfast, reconfigure, wait_until
+from .masters import holdfast, reconfigure
 
 COUNTERS = """
 from buildbot.util.service import BuildbotService
@@ -67,14 +69,14 @@ def test_counters_count_every_start(cluster, site, monkeypatch):
         assert master.ask(FOUND) == [2] * 5
         assert counts(cluster) == [2] * 5
         (master.path / CUT).unlink()
-        wait_until(lambda: master.ask(COUNTED) == [3] * 5, 30, "the counts are lost")
+        wait_until(lambda: master.ask(COUNTED) == [3] * 5, "the counts are lost")
         assert counts(cluster) == [3] * 5
         # Nor does a reconfiguration wait, and what is set in it stays.
         (master.path / CUT).touch()
         assert master.ask(SET_IN_RECONFIG) is None
         (master.path / CUT).unlink()
         stands = [3, 3, 3, 3, 10]
-        wait_until(lambda: sorted(master.ask(COUNTED)) == stands, 30, "what was set is lost")
+        wait_until(lambda: sorted(master.ask(COUNTED)) == stands, "what was set is lost")
         assert counts(cluster) == [10, 3, 3, 3, 3]
         # The plug-in goes, and what they have counted stays.
         reconfigure(master, without)

@@ -6,24 +6,39 @@ import contextlib
 import sqlite3
 import threading
 
-from tests.support.scale import bound
+from tests.support.cluster import wait_until
+from tests.support.scale import HANG, bound, scale
 
 from .conftest import WATCHDOG
-from .masters import LEASE, now, wait_until
+from .masters import LEASE, now
 
 
-def block(master, seconds):
-    """Has the reactor do nothing else for so long; returns what waits for its end."""
-    asked = threading.Thread(target=master.ask, args=(f"import time; time.sleep({seconds})",))
+@contextlib.contextmanager
+def blocked(master):
+    """Has the reactor do nothing else meanwhile."""
+    flag = master.path / "blocked"
+    body = f"""
+    import pathlib, time
+    flag = pathlib.Path({str(flag)!r})
+    flag.touch()
+    while flag.exists():
+        time.sleep(0.05)
+    """
+    asked = threading.Thread(target=master.ask, args=(body,))
     asked.start()
-    return asked
+    try:
+        wait_until(flag.exists, "the reactor does not block")
+        yield
+    finally:
+        flag.unlink(missing_ok=True)
+        asked.join()
 
 
-# B7: the thread keeps the lease of a reactor that is busy for twice its time.
+# B7: the thread keeps the lease of a reactor that is busy for longer than that lease.
 def test_busy_reactor_keeps_its_sources(pair):
     owner, other = pair.owner()
     at = now()
-    block(owner, 2 * LEASE).join()
+    assert owner.ask(f"import time; time.sleep({scale(2, 1.25) * LEASE})") is None
     pair.wait_poll(now(), master=owner)
     assert other.polls_since(at) == []
 
@@ -33,10 +48,9 @@ def test_dead_reactor_loses_its_sources(pair):
     owner, heir = pair.owner()
     owner.forget_log()
     at = now()
-    blocked = block(owner, WATCHDOG + LEASE)
-    taken = pair.wait_poll(at, master=heir)
-    assert taken - at <= bound(WATCHDOG + 1)
-    blocked.join()
+    with blocked(owner):
+        taken = pair.wait_poll(at, master=heir)
+    assert LEASE < taken - at <= bound(WATCHDOG + 1)
     owner.wait_log("is not owned by this master any more")
     pair.wait_poll(now(), master=heir)
     assert owner.polls_since(taken) == []
@@ -48,7 +62,7 @@ def test_hung_database_loses_its_sources(pair):
         owner, heir = pair.owner()
         owner.forget_log()
         at = now()
-        with contextlib.closing(sqlite3.connect(owner.path / "state.sqlite")) as database:
+        with contextlib.closing(sqlite3.connect(owner.path / "state.sqlite", HANG)) as database:
             database.execute("BEGIN IMMEDIATE")
             taken = pair.wait_poll(at, master=heir)
             assert taken - at <= bound(WATCHDOG + 2)
@@ -56,4 +70,4 @@ def test_hung_database_loses_its_sources(pair):
             pair.wait_poll(now(), master=heir)
             assert owner.polls_since(taken) == []
         # The next time it is the heir.
-        wait_until(lambda o=owner: "as master" in o.log()[o._log_from :], 30, "it does not return")
+        wait_until(lambda o=owner: "as master" in o.log()[o._log_from :], "it does not return")

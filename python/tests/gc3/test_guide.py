@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import binary, run_cluster
-from tests.support.guide import ROOT, Guide, blocks
+from tests.support.checkout import ROOT, binary
+from tests.support.cluster import planned_cluster
+from tests.support.guide import Guide, blocks
 from tests.support.tls import files_with_secret
 
 
@@ -24,9 +25,7 @@ def is_installed() -> bool:
 @pytest.mark.usefixtures("local_backend")
 def test_all_blocks_of_the_guide_run(tmp_path):
     programs = Path(sys.executable).parent
-    with run_cluster() as cluster:
-        # The page starts it.
-        cluster.down()
+    with planned_cluster() as cluster:
         environment = {**cluster.environment, "HOME": str(tmp_path)}
         reader = (str(programs / "holdfast"), sys.executable, "") if is_installed() else (binary(),)
         with Guide(tmp_path, cluster.endpoints, environment, *reader) as guide:

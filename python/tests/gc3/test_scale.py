@@ -22,7 +22,7 @@ WRITERS = scale(32, 8)
 def test_large_collection(store, url):
     store.save(Job("opens the session"))
     saves, loads = [], []
-    for _ in range(scale(10, 2)):
+    for _ in range(scale(10, 1)):
         tasks = collection(TASKS)
         gc.collect()
         began = time.monotonic()

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, binary, run_cluster
+from tests.support.cluster import Cluster, planned_cluster
 from tests.support.guide import Guide
+from tests.wheel.build import build
 from tests.wheel.environment import LIBRARIES, Environment
 
 
 @pytest.fixture(scope="session")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    """The wheel in an environment of its own; without a wheel, the package of this checkout."""
-    wheels = os.environ.get("HOLDFAST_WHEELS")
-    if not wheels:
-        return {"binary": binary()}
-    environment = Environment(tmp_path_factory.mktemp("guides") / "environment", Path(wheels))
-    environment.install(PYTHONPATH=LIBRARIES)
+    """The wheel in an environment of its own."""
+    environment = Environment(tmp_path_factory.mktemp("guides") / "environment", build())
+    environment.install("--no-compile", PYTHONPATH=LIBRARIES)
     programs = environment.root / "bin"
     return {
         "binary": str(programs / "holdfast"),
@@ -31,8 +28,8 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """An empty cluster."""
-    with run_cluster() as cluster:
+    """The place of a cluster that the page or the test starts."""
+    with planned_cluster() as cluster:
         yield cluster
 
 

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster import Cluster
-from tests.support.guide import ROOT, Guide, blocks
+from tests.support.checkout import ROOT
+from tests.support.guide import Guide, blocks
 
 HERE = ["asyncio", "stm"]
 ELSEWHERE = ["buildbot", "gc3pie"]
 
 
 @pytest.mark.parametrize("name", HERE)
-def test_all_blocks_of_the_guide_run(name: str, cluster: Cluster, guide: Guide) -> None:
-    # The page starts it.
-    cluster.down()
+def test_all_blocks_of_the_guide_run(name: str, guide: Guide) -> None:
     for block in blocks(ROOT / "docs" / f"guide-{name}.md"):
         guide.run(block)
 

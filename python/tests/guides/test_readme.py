@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from tests.support.guide import ROOT, Guide, blocks
+from tests.support.checkout import ROOT
+from tests.support.cluster import Cluster
+from tests.support.guide import Guide, blocks
 
 
-def test_the_python_of_the_readme_runs(guide: Guide) -> None:
+def test_the_python_of_the_readme_runs(cluster: Cluster, guide: Guide) -> None:
+    cluster.up()
     found = [block for block in blocks(ROOT / "README.md") if block.language == "python"]
     assert found
     for block in found:

@@ -7,6 +7,7 @@ import json
 import os
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -34,7 +35,7 @@ from holdfast.persistence.record import BODY_BYTES_MAX
 from tests.persistence.classes import Job
 from tests.support.cluster import wait_until
 from tests.support.proxy import Flow, Proxy
-from tests.support.scale import bound, report, scale
+from tests.support.scale import bound, expiring, report, scale
 
 
 @pytest.fixture
@@ -319,36 +320,42 @@ def test_nothing_is_sent_before_the_first_call():
         assert proxy.connections == 0
         with pytest.raises(StoreUnavailable):
             store.list()
-        assert proxy.connections > 0
+        wait_until(lambda: proxy.connections > 0, "it has connected")
 
 
 # P5 P6
 def test_cluster_that_is_not_there_is_named_and_never_a_load_error():
-    store = make_store("holdfast://127.0.0.1:1/n?timeout_s=0.3")
-    for act in (
-        lambda: store.load("1000000000000000"),
-        lambda: store.save(Job("x")),
-        lambda: store.save(Object("Big", bytes(2 << 20))),
-        lambda: store.remove("1000000000000000"),
-        lambda: store.list(),
-        lambda: store.reserve(1),
-    ):
+    timeout = expiring(0.3)
+    acts = (
+        lambda store: store.load("1000000000000000"),
+        lambda store: store.save(Job("x")),
+        lambda store: store.save(Object("Big", bytes(2 << 20))),
+        lambda store: store.remove("1000000000000000"),
+        lambda store: store.list(),
+        lambda store: store.reserve(1),
+    )
+
+    def check(act):
         began = time.monotonic()
         with pytest.raises(StoreUnavailable, match=r"127\.0\.0\.1:1.*refused") as error:
-            act()
+            act(make_store(f"holdfast://127.0.0.1:1/n?timeout_s={timeout}"))
         assert not isinstance(error.value, LoadError)
         assert error.value.applied is Applied.NO
-        assert 0.3 <= error.value.waited <= time.monotonic() - began < bound(2)
+        assert timeout <= error.value.waited <= time.monotonic() - began < bound(2)
+
+    with ThreadPoolExecutor(len(acts)) as threads:
+        list(threads.map(check, acts))
 
 
 # G5: a save whose answer is lost may have been carried out, and says so.
 def test_save_without_an_answer_is_unknown(cluster, namespace):
     with Proxy(cluster.endpoints[0]) as proxy:
-        store = ClusterStore(f"holdfast://{proxy.address}/{namespace}?timeout_s=1")
+        store = ClusterStore(f"holdfast://{proxy.address}/{namespace}")
         only_these(store)
         job = Job("x")
         store.save(job)
         proxy.down = Flow.DROP
+        link_of(store).engine.deadline = expiring(1.0)
         with pytest.raises(StoreUnavailable) as error:
             store.save(job)
         assert error.value.applied is Applied.UNKNOWN
@@ -394,20 +401,23 @@ def test_saves_go_on_when_the_leader_dies(faulty_cluster, namespace):
     def save():
         store = ClusterStore(uri)
         while not is_over.is_set():
-            body = os.urandom(3 << 20)
+            body = os.urandom(scale(3 << 20, 5 << 18))
             bodies[store.save(Object("Big", body, children=[Object("C") for _ in range(9)]))] = body
 
-    savers = [threading.Thread(target=save) for _ in range(2)]
+    savers = [threading.Thread(target=save, daemon=True) for _ in range(2)]
     for saver in savers:
         saver.start()
-    for _ in range(scale(5, 1)):
-        before = len(bodies)
-        wait_until(lambda before=before: len(bodies) > before, "saves go on", bound(10))
-        leader = faulty_cluster.leader()
-        faulty_cluster.local("kill", leader)
-        wait_until(lambda before=before: len(bodies) > before + 3, "saves go on", bound(10))
-        faulty_cluster.local("start", leader)
-    is_over.set()
+    try:
+        for _ in range(scale(5, 1)):
+            before = len(bodies)
+            wait_until(lambda before=before: len(bodies) > before, "saves go on", bound(10))
+            leader = faulty_cluster.leader()
+            faulty_cluster.local("kill", leader)
+            before = len(bodies)
+            wait_until(lambda before=before: len(bodies) > before + 3, "saves go on", bound(10))
+            faulty_cluster.local("start", leader)
+    finally:
+        is_over.set()
     for saver in savers:
         saver.join()
     store = ClusterStore(uri)

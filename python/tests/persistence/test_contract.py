@@ -377,7 +377,7 @@ def test_tree_is_seen_whole(open_store):
     children = [Job("0") for _ in range(3)]
     root = Job("0", *children)
     id_ = writer.save(root)
-    torn = []
+    loads = []
     done = threading.Event()
 
     def look():
@@ -385,19 +385,22 @@ def test_tree_is_seen_whole(open_store):
         while not done.is_set():
             store.invalidate_cache()
             found = store.load(id_)
-            seen = {found.command, *(child.command for child in found.children)}
-            if len(seen) != 1:
-                torn.append(seen)
+            loads.append({found.command, *(child.command for child in found.children)})
 
     reader = threading.Thread(target=look)
     reader.start()
-    for nth in range(scale(200, 20)):
-        for job in (root, *children):
-            job.command, job.changed = str(nth), True
-        writer.save(root)
-    done.set()
-    reader.join()
-    assert torn == []
+    saves = 0
+    try:
+        # Until enough loads have run beside saves.
+        while reader.is_alive() and min(saves, len(loads)) < scale(200, 20):
+            saves += 1
+            for job in (root, *children):
+                job.command, job.changed = str(saves), True
+            writer.save(root)
+    finally:
+        done.set()
+        reader.join()
+    assert [seen for seen in loads if len(seen) != 1] == []
 
 
 # P4

@@ -17,7 +17,7 @@ from holdfast.persistence.files.directory import Directory
 from holdfast.persistence.ids import HIGHEST, LOWEST
 from holdfast.persistence.record import Record
 from tests.persistence.classes import Job
-from tests.support.scale import scale
+from tests.support.scale import HANG, scale
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def test_child_that_was_forked_in_the_middle_of_a_save_holds_up_nobody(directory
     try:
         saving = threading.Thread(target=put, args=(directory, "later", 1), daemon=True)
         saving.start()
-        saving.join(10)
+        saving.join(HANG)
         assert not saving.is_alive()
         assert bodies(directory) == ["later"]
     finally:

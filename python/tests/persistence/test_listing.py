@@ -12,12 +12,21 @@ import pytest
 
 from holdfast._engine.engine import Engine
 from holdfast.persistence import ClusterStore, ListingBrokenOff, Object, StoreUnavailable
+from tests.support.cluster import LATE_ELECTIONS, run_cluster
+from tests.support.patience import hurried
 from tests.support.proxy import Proxy
-from tests.support.scale import bound
+from tests.support.scale import HANG, bound, expiring
 
 COUNT = 2000
 """With their metadata about 14 MB: far more than is on its way at once, so that a node that is
 killed takes the rest of a listing with it."""
+
+
+@pytest.fixture(scope="module")
+def _shared_faulty_cluster():
+    """The leader that a test kills is still the node that has its listing."""
+    with run_cluster(elections=LATE_ELECTIONS) as shared:
+        yield shared
 
 
 @pytest.fixture
@@ -100,13 +109,14 @@ def test_listing_says_how_far_it_came_if_the_store_has_changed(faulty_cluster, n
 def test_listing_that_goes_on_nowhere_was_waited_for(cluster, namespace):
     fill(cluster, namespace)
     with Proxy(cluster.endpoints[0]) as proxy:
-        store = ClusterStore(f"holdfast://{proxy.address}/{namespace}?timeout_s=1")
+        store = ClusterStore(f"holdfast://{proxy.address}/{namespace}?timeout_s={expiring(1)}")
         # It knows no other nodes.
         store._backend._links.get().engine.runtime.pool._add = lambda *_, **__: None
         listing = store.ids()
-        next(listing)
+        with hurried(HANG, store._backend._links.get()):
+            next(listing)
         proxy.refuse()
         began = time.monotonic()
         with pytest.raises(StoreUnavailable) as error:
             list(listing)
-        assert 1 <= error.value.waited <= time.monotonic() - began
+        assert expiring(1) <= error.value.waited <= time.monotonic() - began

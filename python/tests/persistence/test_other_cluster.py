@@ -11,7 +11,7 @@ SIZES = [10, 2 << 20]  # in one request, and in an upload
 
 
 def test_store_refuses_a_cluster_that_has_replaced_its_own(place):
-    uri = f"holdfast://{','.join(place.endpoints)}/{place.namespace}?timeout_s=20"
+    uri = f"holdfast://{','.join(place.endpoints)}/{place.namespace}"
     store = ClusterStore(uri)
     saved = [Object("Job", bytes(size)) for size in SIZES]
     ids = [store.save(one) for one in saved]

@@ -14,8 +14,12 @@ from holdfast.stm import (
 )
 from tests.stm.conftest import begin
 from tests.support.cluster import wait_until, wait_until_disconnected
+from tests.support.patience import hurried
 from tests.support.place import Place
 from tests.support.proxy import Flow
+from tests.support.scale import HANG, expiring
+
+pytestmark = pytest.mark.usefixtures("slow_nodes")
 
 
 # As Axon's programs have it: a copy that is out of date for good is read anew.
@@ -87,12 +91,12 @@ def test_transaction_that_waits_for_a_change_looks_at_the_new_cluster(place: Pla
         pool = client.engine.runtime.pool
         wait_until(lambda: pool.unity.is_certain, "it has read the old cluster")
         place.replace()
-        assert waiting.result(30) == "there"
+        assert waiting.result(HANG) == "there"
 
 
 # What became of it in the old cluster nobody will ever tell; in the new one it was not applied.
 def test_uncertain_commit_is_settled_by_the_new_cluster(place: Place) -> None:
-    with place.client(deadline=2.0) as client, place.client(deadline=2.0) as other:
+    with place.client() as client, place.client() as other:
         copy = Store(client).usevar("key")
         copy.set(1)
         copy.commit()
@@ -101,9 +105,10 @@ def test_uncertain_commit_is_settled_by_the_new_cluster(place: Place) -> None:
         blind = Store(other).prepare(Plan().put("blind", Content.of(2)))
         for proxy in place.proxies:
             proxy.down = Flow.DROP
-        for committing in (begin(copy.commit), begin(blind.commit)):
-            with pytest.raises(CommitUncertain):
-                committing.result(30)
+        with hurried(expiring(2.0), client, other):
+            for committing in (begin(copy.commit), begin(blind.commit)):
+                with pytest.raises(CommitUncertain):
+                    committing.result(HANG)
         place.replace()
         for proxy in place.proxies:
             proxy.down = Flow.PASS

@@ -12,8 +12,16 @@ import pytest
 from holdfast.stm import queue
 from holdfast.stm.queue import Queue, Touch, Turn
 from tests.stm.workers import in_child
+from tests.support.cluster import wait_until
+from tests.support.scale import HANG, bound
 
 READS, WRITES = Touch.READS, Touch.WRITES
+
+
+@pytest.fixture(autouse=True)
+def _long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Turns come in order, however late."""
+    monkeypatch.setattr(queue, "WAIT_SECONDS_MAX", HANG)
 
 
 def taken(turn: Turn | None) -> Turn:
@@ -22,10 +30,7 @@ def taken(turn: Turn | None) -> Turn:
 
 
 def wait_until_in_line(queue: Queue, key: bytes, count: int) -> None:
-    deadline = time.monotonic() + 10
-    while len(queue._lines.get(key, [])) < count:
-        assert time.monotonic() < deadline
-        time.sleep(0.001)
+    wait_until(lambda: len(queue._lines.get(key, [])) >= count, f"{count} stand in line")
 
 
 def test_readers_share_a_place_and_writers_do_not() -> None:
@@ -46,11 +51,11 @@ def test_readers_share_a_place_and_writers_do_not() -> None:
         places.give_back(one)
         assert not writer.done()
         places.give_back(two)
-        third = taken(writer.result(10))
+        third = taken(writer.result(HANG))
         assert third.has_waited
         assert not reader.done()
         places.give_back(third)
-        places.give_back(taken(reader.result(10)))
+        places.give_back(taken(reader.result(HANG)))
     assert not places._lines, "lines that nobody stands in are forgotten"
 
 
@@ -66,18 +71,19 @@ def test_whoever_finds_a_writer_stands_in_line() -> None:
         wait_until_in_line(places, b"1", 2)
         assert not joining.done()
         places.give_back(writer)
-        turn = taken(joining.result(10))
+        turn = taken(joining.result(HANG))
     assert turn.covers({b"1": WRITES})
     places.give_back(turn)
     assert not places._lines
 
 
-def test_whoever_waits_for_long_goes_on_without() -> None:
+def test_whoever_waits_for_long_goes_on_without(monkeypatch: pytest.MonkeyPatch) -> None:
     places = Queue()
     first = taken(places.take({b"1": WRITES}))
     begun = time.monotonic()
     assert places.take({b"1": WRITES}, 0.01) is None
-    assert time.monotonic() - begun < queue.WAIT_SECONDS_MAX
+    assert time.monotonic() - begun < bound(1.0)
+    monkeypatch.setattr(queue, "WAIT_SECONDS_MAX", 0.2)
     begun = time.monotonic()
     assert places.take({b"0": WRITES, b"1": READS}) is None
     assert time.monotonic() - begun >= queue.WAIT_SECONDS_MAX
@@ -127,6 +133,7 @@ def test_any_number_of_overlapping_turns_all_come_to_go() -> None:
                 for key in touched:
                     inside[key] += 1
                     assert inside[key] == 1
+            time.sleep(0)  # lets the other threads run during this turn
             with lock:
                 for key in touched:
                     inside[key] -= 1

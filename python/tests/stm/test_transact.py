@@ -30,7 +30,7 @@ from holdfast.stm.transaction import Interrupt, Run
 from tests.stm.conftest import Stores, begin
 from tests.stm.workers import is_applied
 from tests.support.cluster import wait_until
-from tests.support.scale import bound, report, scale
+from tests.support.scale import HANG, bound, expiring, report, scale
 
 COMPARING = [level for level in Isolation if level is not Isolation.READ_COMMITTED]
 SNAPSHOTS = [Isolation.SERIALIZABLE_SNAPSHOT, Isolation.SERIALIZABLE]
@@ -89,7 +89,10 @@ def test_value_that_cannot_be_encoded_is_the_functions_affair(store: Store) -> N
 
 
 @pytest.mark.parametrize("isolation", COMPARING)
-def test_no_update_of_several_threads_is_lost(store: Store, isolation: Isolation) -> None:
+def test_no_update_of_several_threads_is_lost(
+    store: Store, isolation: Isolation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("holdfast.stm.queue.WAIT_SECONDS_MAX", bound(1.0))
     runs = 0
 
     def counted(transaction: Transaction) -> int:
@@ -101,7 +104,7 @@ def test_no_update_of_several_threads_is_lost(store: Store, isolation: Isolation
         return [store.transact(counted, isolation=isolation) for _ in range(INCREMENTS)]
 
     working = [begin(work) for _ in range(THREADS)]
-    returned = [count for counts in working for count in counts.result(60)]
+    returned = [count for counts in working for count in counts.result(HANG)]
     assert sorted(returned) == list(range(1, THREADS * INCREMENTS + 1))
     count = store.usevar("count")
     assert (count.version, count.value) == (THREADS * INCREMENTS,) * 2
@@ -123,14 +126,14 @@ def test_write_skew_is_only_there_where_it_may_be(store: Store, isolation: Isola
             is_free = transaction.get(other) == "on call"
             if first_run:
                 first_run = False
-                both_read.wait(10)
+                both_read.wait(HANG)
             if is_free:
                 transaction.put(own, "at home")
 
         store.transact(function, isolation=isolation, writes=Writes.CHANGED)
 
     for left in [begin(leave, *names) for names in ("ab", "ba")]:
-        left.result(20)
+        left.result(HANG)
     at_home = list(store.snapshot().values().values()).count("at home")
     assert at_home == (2 if isolation is Isolation.READ_COMMITTED else 1)
 
@@ -174,7 +177,7 @@ def test_run_goes_on_if_what_it_read_still_holds(stores: Stores) -> None:
 # What it writes and has not read is compared with what it is when the function has returned.
 def test_what_is_only_written_is_compared_once_it_is_read(store: Store) -> None:
     put(store, x=1)
-    run = Run(store._reader, Isolation.SERIALIZABLE_SNAPSHOT, until(10))
+    run = Run(store._reader, Isolation.SERIALIZABLE_SNAPSHOT, until(HANG))
     run.writes[encode("x")] = Content.of("mine")
     run.read_writes()
     commit = store.prepare(run.plan(Writes.ALL))
@@ -241,10 +244,11 @@ def test_timeout_ends_the_wait_for_a_change(store: Store) -> None:
         transaction.get("flag")
         transaction.retry()
 
+    timeout = expiring(0.3)
     begun = time.monotonic()
-    with pytest.raises(BusyRetry, match=r"timed out after 0\.3 s, waiting for a change"):
-        begin(store.transact, function, timeout=0.3).result(5)
-    assert 0.3 <= time.monotonic() - begun < bound(2)
+    with pytest.raises(BusyRetry, match=f"timed out after {timeout} s, waiting for a change"):
+        begin(store.transact, function, timeout=timeout).result(HANG)
+    assert timeout <= time.monotonic() - begun < bound(2)
 
 
 def test_change_that_came_before_the_wait_is_not_missed(stores: Stores) -> None:
@@ -260,7 +264,7 @@ def test_change_that_came_before_the_wait_is_not_missed(stores: Stores) -> None:
             transaction.retry()
         return flag
 
-    assert begin(store.transact, function).result(20) == "set"
+    assert begin(store.transact, function).result(HANG) == "set"
     assert runs == 2
 
 
@@ -269,6 +273,7 @@ def test_change_that_was_read_is_none_to_wake_for(stores: Stores) -> None:
     store, other = stores(), stores()
     put(other, x=1)
     runs = 0
+    has_read = threading.Event()
 
     def function(transaction: Transaction) -> None:
         nonlocal runs
@@ -277,13 +282,15 @@ def test_change_that_was_read_is_none_to_wake_for(stores: Stores) -> None:
             if runs == 1:
                 put(other, y=1)
             transaction.get("y")
+            has_read.set()
             transaction.retry()
 
     waiting = begin(store.transact, function)
+    assert has_read.wait(HANG)
     assert not wait([waiting], 0.2).done
     assert runs == 1
     put(other, x=2)
-    waiting.result(20)
+    waiting.result(HANG)
     assert runs == 2
 
 
@@ -305,11 +312,12 @@ def test_transaction_that_others_always_overtake_ends_in_time(stores: Stores) ->
             pass
         overtaken += 1
         transaction.put("count", count)
+        time.sleep(0.02)  # keeps the runs few
 
     begun = time.monotonic()
     with pytest.raises((ConcurrentUpdate, BusyRetry, CommitUncertain, Unavailable)):
-        store.transact(function, timeout=0.3)
-    assert 0.2 < time.monotonic() - begun < bound(2)
+        store.transact(function, timeout=expiring(0.3))
+    assert expiring(0.3) - 0.1 < time.monotonic() - begun < bound(2)
     count = other.usevar("count")
     assert (count.version, count.value) == (overtaken,) * 2
 
@@ -357,7 +365,7 @@ def test_snapshots_are_of_one_revision(stores: Stores) -> None:
             seen.update(values.values())
     finally:
         over.set()
-    assert writing.result(10) >= len(seen)
+    assert writing.result(HANG) >= len(seen)
 
 
 # The inner function reads through the transaction that it is inside of, which cannot go on.

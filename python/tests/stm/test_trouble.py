@@ -12,7 +12,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, wait
 from typing import Callable
 
 import pytest
@@ -21,6 +21,7 @@ from holdfast import Client, OutcomeUnknown, Unavailable
 from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
 from holdfast.stm import BusyRetry, CommitUncertain, Store, Transaction, Writes
+from holdfast.stm.store import BUDGET
 from tests.stm import workers
 from tests.stm.conftest import Stores, begin
 from tests.stm.workers import (
@@ -32,10 +33,11 @@ from tests.stm.workers import (
     settle,
     spawn,
 )
-from tests.support.cluster import Cluster, wait_until
-from tests.support.hidden import HiddenCluster
+from tests.support.cluster import LATE_ELECTIONS, Cluster, wait_until
+from tests.support.hidden import HiddenCluster, run_hidden_cluster
+from tests.support.patience import hurried
 from tests.support.proxy import Flow, Proxy
-from tests.support.scale import bound, report, scale
+from tests.support.scale import HANG, NEVER, bound, expiring, report, scale
 
 PROCESSES = 8
 AT_FIRST = 1_000
@@ -56,7 +58,7 @@ def kill_leaders(cluster: Cluster, progress: Callable[[], int]) -> None:
         leader = cluster.leader()
         cluster.local("kill", leader)
         enough = progress() + PROGRESS
-        wait_until(functools.partial(has_come_to, enough), "work goes on without it", 60)
+        wait_until(functools.partial(has_come_to, enough), "work goes on without it")
         cluster.local("start", leader)
 
 
@@ -95,11 +97,11 @@ def test_no_update_of_eight_processes_is_lost(
         move = functools.partial(workers.move_money, faulty_cluster.endpoints, namespace, over=over)
         moving = [processes.submit(move, number) for number in range(PROCESSES)]
         try:
-            wait_until(have_all_begun, "all have begun", 60)
+            wait_until(have_all_begun, "all have begun")
             kill_leaders(faulty_cluster, transfers)
         finally:
             over.set()
-        made = [each.result(60) for each in moving]
+        made = [each.result(HANG) for each in moving]
     counted = store.snapshot(("transfers",))
     assert [found.version for found in counted.variables] == made
     assert list(counted.values().values()) == made
@@ -146,11 +148,11 @@ def test_philosophers_all_eat(faulty_cluster: Cluster, faulty_stores: Stores) ->
     dining = [begin(dine, number) for number in range(PHILOSOPHERS)]
     try:
         kill_leaders(faulty_cluster, lambda: sum(eaten))
-        wait_until(lambda: min(eaten) > 0, "nobody starves", 60)
+        wait_until(lambda: min(eaten) > 0, "nobody starves")
     finally:
         over.set()
     for each in dining:
-        each.result(60)
+        each.result(HANG)
     left = faulty_stores().snapshot()
     assert left.values() == {("meals", number): count for number, count in enumerate(eaten)}
     report("stm in Python: philosophers under leader kills", f"meals {eaten}, {KILLS} kills")
@@ -165,7 +167,7 @@ def test_store_that_is_open_goes_on_after_a_fork(
         counting = processes.submit(
             workers.count_in_children, cluster.endpoints, namespace, children, rounds
         )
-        expected = counting.result(120)
+        expected = counting.result(scale(2 * HANG, HANG))
     count = store.usevar("count")
     assert (count.version, count.value) == (expected, expected)
 
@@ -218,7 +220,8 @@ def test_commits_through_a_lossy_network_settle_exactly_once(
         copy = direct.usevar("copied")
         copy.store = hasty
         with Losses(hidden_cluster.proxies, seed=3) as losses:
-            while losses.times < LOSSES:
+            # On a slow machine it takes more losses until both outcomes were met often enough.
+            while losses.times < LOSSES or counted <= LOSSES or not uncertain:
                 commits += 1
                 copy.set(commits)
                 uncertain += commit_certainly(copy)
@@ -228,11 +231,9 @@ def test_commits_through_a_lossy_network_settle_exactly_once(
                 uncertain += times
         found = direct.read("copied", "count").variables
     assert [(one.version, one.value) for one in found] == [(commits,) * 2, (counted,) * 2]
-    assert uncertain > 0
-    assert counted > LOSSES
     report(
         "stm in Python: a lossy network",
-        f"{commits + counted} commits, losses {LOSSES} times, {uncertain} times uncertain; "
+        f"{commits + counted} commits, losses {losses.times} times, {uncertain} times uncertain; "
         "each applied once",
     )
 
@@ -244,50 +245,51 @@ def pause(cluster: Cluster, nodes: list[str]) -> None:
 
 # T3: and what the copy was made to hold meanwhile is committed on top.
 def test_uncertain_commit_is_settled_by_committing_again(
-    faulty_cluster: Cluster, faulty_stores: Stores
+    pausable_cluster: Cluster, stores: Stores
 ) -> None:
     # Each has a session; who has no more can do nothing that would be uncertain.
-    copy, same, other = (faulty_stores(deadline=1.0).usevar(key) for key in "xyz")
-    store = faulty_stores()
+    copy, same, other = (stores().usevar(key) for key in "xyz")
+    store = stores()
     for each in (copy, same, other):
         commit_certainly(each)
-    pause(faulty_cluster, faulty_cluster.followers())
+    pause(pausable_cluster, pausable_cluster.followers())
     for each in (copy, same, other):
         each.set("uncertain")
-    for committing in [begin(each.commit) for each in (copy, same, other)]:
-        with pytest.raises(CommitUncertain, match="commit again to settle it"):
-            committing.result(60)
+    with hurried(expiring(1.0), *(each.store.client for each in (copy, same, other))):
+        for committing in [begin(each.commit) for each in (copy, same, other)]:
+            with pytest.raises(CommitUncertain, match="commit again to settle it"):
+                committing.result(HANG)
     assert [each.version for each in (copy, same, other)] == [1, 1, 1]
     copy.set("on top")
     # It knows nothing of the commit, which is not settled by it.
     clone = other.clone()
-    faulty_cluster.local("resume")
-    begin(commit_certainly, copy).result(60)
+    pausable_cluster.local("resume")
+    begin(commit_certainly, copy).result(HANG)
     assert (copy.version, store.usevar("x").value) == (3, "on top")
-    begin(commit_certainly, same).result(60)
+    begin(commit_certainly, same).result(HANG)
     assert (same.version, store.usevar("y").value) == (2, "uncertain")
-    begin(commit_certainly, other).result(60)
+    begin(commit_certainly, other).result(HANG)
     assert not is_applied(clone.commit)
     assert store.usevar("z").version == 2
 
 
 # T3 G4: whoever has not sent it cannot settle it, and says so.
 def test_uncertain_commit_is_not_settled_by_a_forks_child(
-    faulty_cluster: Cluster, faulty_stores: Stores, namespace: str
+    pausable_cluster: Cluster, stores: Stores, namespace: str
 ) -> None:
     with ProcessPoolExecutor(1, spawn) as processes:
         processes.submit(
-            settle_in_child, faulty_cluster.endpoints, namespace, faulty_cluster
-        ).result(120)
-    assert faulty_stores().usevar("x").version == 2
+            settle_in_child, pausable_cluster.endpoints, namespace, pausable_cluster
+        ).result(HANG)
+    assert stores().usevar("x").version == 2
 
 
 def settle_in_child(endpoints: list[str], namespace: str, cluster: Cluster) -> None:
-    store = Store(Client(endpoints, namespace=namespace, deadline=1.0))
+    store = Store(Client(endpoints, namespace=namespace, deadline=HANG), budget=HANG)
     copy = store.usevar("x")
     commit_certainly(copy)
     pause(cluster, cluster.followers())
-    with pytest.raises(CommitUncertain):
+    with hurried(expiring(1.0), store.client), pytest.raises(CommitUncertain):
         copy.commit()
     parent = os.getpid()
 
@@ -303,11 +305,12 @@ def settle_in_child(endpoints: list[str], namespace: str, cluster: Cluster) -> N
 
 # T3: definitely not applied, within the budget; also if an answer is on its way for longer than the
 # moment by which a node gives it early.
-def test_commit_without_a_leader_is_busy_within_its_budget(
-    hidden_cluster: HiddenCluster, namespace: str
-) -> None:
-    budget = bound(0.25)
-    with hidden_cluster.client(namespace=namespace, deadline=10.0) as client:
+def test_commit_without_a_leader_is_busy_within_its_budget(namespace: str) -> None:
+    budget = 0.25
+    with (
+        run_hidden_cluster(elections=LATE_ELECTIONS) as hidden_cluster,
+        hidden_cluster.client(namespace=namespace, deadline=2 * HANG) as client,
+    ):
         copy = Store(client, budget=budget).usevar("x")
         commit_certainly(copy)
         leader = hidden_cluster.leader()
@@ -321,25 +324,26 @@ def test_commit_without_a_leader_is_busy_within_its_budget(
         def knows_a_leader() -> bool:
             return bool(client.cluster.status(hidden_cluster.direct[left]).header.leader_id)
 
-        wait_until(lambda: not knows_a_leader(), "it has noticed", 60)
+        wait_until(lambda: not knows_a_leader(), "it has noticed")
         begun = time.monotonic()
         with pytest.raises(BusyRetry, match="busy; nothing was committed"):
             copy.commit()
         took = time.monotonic() - begun
-        assert 0.8 * budget < took < 2 * budget
+        assert 0.8 * budget < took < bound(2 * budget)
         report("stm in Python: busy without a leader", f"{took * 1000:.0f} ms")
         hidden_cluster.mend()
         commit_certainly(copy)
         assert copy.version == 2
 
 
-# As a commit, within the budget and not the client's deadline of 10 s.
+# As a commit, within the budget and not the client's deadline.
+@pytest.mark.default_limits
 def test_reading_a_copy_is_busy_if_no_node_can_be_reached() -> None:
     # Bound, so that nobody else listens there.
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{silent.getsockname()[1]}"
-        store = Store(address)
+        store = Store(Client(address, deadline=NEVER))
         begun = time.monotonic()
         with pytest.raises(BusyRetry, match="busy: unavailable") as caught:
             store.usevar("x")
@@ -352,10 +356,22 @@ def test_reading_a_copy_is_busy_if_no_node_can_be_reached() -> None:
 def test_reading_a_copy_waits_for_an_election(
     faulty_cluster: Cluster, faulty_stores: Stores
 ) -> None:
-    copy = faulty_stores().usevar("x")
-    commit_certainly(copy)
-    faulty_cluster.local("kill", faulty_cluster.leader())
-    assert copy.store.usevar("x").version == 1
+    store = faulty_stores()
+    commit_certainly(store.usevar("x"))
+    # The budget is for reaching a node, and the one that is left has been reached.
+    gone = faulty_cluster.leader()
+    left = [node for node in faulty_cluster.nodes if node != gone]
+    with Client(
+        faulty_cluster.nodes[left[0]]["endpoint"], namespace=store.client.namespace
+    ) as client:
+        client.engine.runtime.pool._add = lambda *_, **__: None
+        Store(client).usevar("x")
+        faulty_cluster.local("pause", left[1])
+        faulty_cluster.local("kill", gone)
+        reading = begin(Store(client, budget=BUDGET).usevar, "x")
+        assert not wait([reading], 3 * BUDGET).done
+        faulty_cluster.local("resume")
+        assert reading.result(HANG).version == 1
 
 
 # As for a client that was cut off for longer than its session lasts.
@@ -363,7 +379,7 @@ def test_uncertain_commit_without_its_session_says_to_read_again(
     hidden_cluster: HiddenCluster, namespace: str
 ) -> None:
     with (
-        hidden_cluster.client(namespace=namespace, deadline=0.5) as client,
+        hidden_cluster.client(namespace=namespace) as client,
         hidden_cluster.direct_client(namespace=namespace) as direct,
     ):
         copy = Store(client).usevar("x")
@@ -372,8 +388,12 @@ def test_uncertain_commit_without_its_session_says_to_read_again(
         assert session is not None
         for proxy in hidden_cluster.proxies:
             proxy.down = Flow.DROP
-        with pytest.raises(CommitUncertain, match="commit again to settle it") as open_yet:
+        with (
+            hurried(expiring(0.5), client),
+            pytest.raises(CommitUncertain, match="commit again to settle it") as open_yet,
+        ):
             copy.commit()
+        wait_until(lambda: Store(direct).usevar("x").version == 2, "it was applied")
         direct.engine.read(calls.CLOSE_SESSION, CloseSessionRequest(session_id=session.id)).result()
         hidden_cluster.mend()
         with pytest.raises(CommitUncertain, match="read the variables again") as lost:

@@ -6,7 +6,6 @@ import functools
 import multiprocessing
 import os
 import random
-import signal
 import threading
 import time
 import traceback
@@ -24,6 +23,8 @@ from holdfast.stm import (
     Transaction,
     Value,
 )
+from tests.support.fork import end_if_it_hangs
+from tests.support.scale import bound
 
 spawn = multiprocessing.get_context("spawn")
 
@@ -79,7 +80,7 @@ def move_money(endpoints: Sequence[str], namespace: str, number: int, over: Even
 
     Returns how many transfers it made; each is counted beside it, too.
     """
-    store = Store(Client(endpoints, namespace=namespace))
+    store = Store(Client(endpoints, namespace=namespace, deadline=bound(10.0)))
     rng = random.Random(number)
     made = 0
     while not over.is_set():
@@ -119,7 +120,7 @@ def count_in_children(endpoints: Sequence[str], namespace: str, children: int, r
 
     Returns how often this process and its children have counted.
     """
-    store = Store(Client(endpoints, namespace=namespace))
+    store = Store(Client(endpoints, namespace=namespace, deadline=bound(10.0)))
     store.transact(increment)
     over = threading.Event()
     counted = [0] * 4
@@ -146,11 +147,11 @@ def count_in_children(endpoints: Sequence[str], namespace: str, children: int, r
 def in_child(run: Callable[[], Any]) -> int:
     """Runs something in a fork's child; returns its pid.
 
-    Its status is 0, unless that raises or takes more than a minute.
+    Its status is 0, unless that raises or hangs.
     """
     pid = os.fork()
     if pid == 0:
-        signal.alarm(60)
+        end_if_it_hangs()
         status = 1
         try:
             run()

@@ -12,7 +12,8 @@ What becomes of a block:
 A line that ends in `#=> text` says what is printed: those texts are, in their order, lines of the
 block's output; `…` stands for anything. Other lines may be between them.
 
-In the page the cluster is at 127.0.0.1:7480, 7490 and 7500, in the test where there is room.
+In the page the cluster is at 127.0.0.1:7480, 7490 and 7500, in the test where there is room;
+``holdfast up`` forms it there.
 So is a secured node at 7580 and 7581, which the page starts, and whose id is in ``secured.pid``.
 """
 
@@ -30,12 +31,13 @@ import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from tests.support.cluster import free_ports
+from tests.support.checkout import ROOT
+from tests.support.ports import reserved
+from tests.support.scale import HANG
 
-ROOT = Path(__file__).parents[3]
 PAGE_ENDPOINTS = ("127.0.0.1:7480", "127.0.0.1:7490", "127.0.0.1:7500")
 PAGE_SECURED = ("127.0.0.1:7580", "127.0.0.1:7581")
-BLOCK_SECONDS = 60
+BLOCK_SECONDS = HANG
 """How long one block may take; a hang must end, nothing is measured."""
 
 _FENCE = re.compile(r"^```(\w*)[ ]*$")
@@ -114,7 +116,10 @@ class Guide:
         self.directory = directory
         self._python = python
         self._endpoints = dict(zip(PAGE_ENDPOINTS, endpoints))
-        self._endpoints.update(zip(PAGE_SECURED, (f"127.0.0.1:{port}" for port in free_ports(2))))
+        self._ports = contextlib.ExitStack()
+        secured = self._ports.enter_context(reserved(range(2)))
+        self._endpoints.update(zip(PAGE_SECURED, (f"127.0.0.1:{port}" for port in secured)))
+        self._base_port = endpoints[0].rpartition(":")[2]
         tools = directory / ".tools"
         tools.mkdir()
         (tools / "holdfast").symlink_to(binary)
@@ -123,6 +128,9 @@ class Guide:
             **environment,
             "PATH": os.pathsep.join(path),
             "PYTHONPATH": libraries,
+            # The page's pip finds its packages installed, and must not change any other Python.
+            "PIP_NO_INDEX": "1",
+            "PIP_REQUIRE_VIRTUALENV": "1",
             "HOLDFAST_ENDPOINTS": ",".join(endpoints),
         }
         self._session: _Session | None = None
@@ -135,6 +143,7 @@ class Guide:
             os.kill(int((self.directory / "secured.pid").read_text()), signal.SIGKILL)
         if self._session is not None:
             self._session.close()
+        self._ports.close()
 
     def run(self, block: Block) -> None:
         """Does with a block what is to be done with it."""
@@ -153,7 +162,7 @@ class Guide:
     def _here(self, code: str) -> str:
         for page, here in self._endpoints.items():
             code = code.replace(page, here)
-        return code
+        return re.sub(r"(?m)^holdfast up$", f"holdfast up --base-port {self._base_port}", code)
 
     def _shell(self, block: Block) -> str:
         done = subprocess.run(

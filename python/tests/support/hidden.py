@@ -1,18 +1,18 @@
 """A cluster whose nodes clients can reach only where a test wants them to: through its proxies.
 
-``hidden_cluster`` is one that all tests of a run share, mended before each test; whoever needs one
-of another kind starts it with :func:`run_hidden_cluster`.
+``hidden_cluster`` is one that all tests of a process share, mended before each test; it holds no
+elections. A test that ends or pauses nodes uses ``electing_cluster``, or starts a cluster with
+:func:`run_hidden_cluster`.
 What nodes say of the leader's address leads nowhere, so that a client cannot go around a proxy.
 """
 
 from __future__ import annotations
 
 import contextlib
-import shutil
+import os
 import signal
 import subprocess
-import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
@@ -20,17 +20,11 @@ import pytest
 from holdfast import Client
 from holdfast.cluster import Member
 from holdfast.errors import HoldfastError
-from tests.support.cluster import binary, free_ports, wait_until
+from tests.support.checkout import binary
+from tests.support.cluster import NO_ELECTIONS, QUICK_ELECTIONS, data_directory, wait_until
+from tests.support.ports import reserved
 from tests.support.proxy import Flow, Proxy
-
-_START_SECONDS = 60.0
-"""How long a node may take to start and to get its vote: a starved machine is no fault."""
-_STARTS_MAX = 5
-"""How often a cluster is started whose ports were taken before its nodes had them."""
-
-
-class _EndedError(Exception):
-    """A node has ended."""
+from tests.support.scale import HANG
 
 
 class HiddenCluster:
@@ -38,12 +32,14 @@ class HiddenCluster:
 
     credential: Path | None = None
 
-    def __init__(self, directory: Path, nodes: int) -> None:
+    def __init__(self, directory: Path, ports: list[int], elections: Mapping[str, str]) -> None:
+        """Each node has three ports: for clients, for peers, and the one that it advertises."""
         self.directory = directory
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
-        self._ports = free_ports(3 * nodes)
+        self._ports = ports
+        self._environment = {**os.environ, **elections}
         # Where the nodes are reached without the proxies.
-        self.direct = [f"127.0.0.1:{self._ports[3 * i]}" for i in range(nodes)]
+        self.direct = [f"127.0.0.1:{port}" for port in ports[::3]]
         self.proxies = [Proxy(address, seed=i) for i, address in enumerate(self.direct)]
 
     @property
@@ -74,19 +70,21 @@ class HiddenCluster:
             *("--advertise-client", self._advertised(node), "--node-id", str(node + 1)),
         ]
         with open(self.directory / f"n{node}.log", "ab") as log:
-            self._processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
+            self._processes[node] = subprocess.Popen(
+                command, env=self._environment, stdout=log, stderr=log
+            )
 
     def wait_until_serving(self, node: int) -> None:
         """Waits until a node answers a linearizable read, so that it is part of a quorum."""
         address = self.direct[node]
-        with Client(address, credential=self.credential, deadline=_START_SECONDS) as client:
+        with Client(address, credential=self.credential, deadline=HANG) as client:
             client.masters.list_masters()
 
     def signal(self, node: int, number: signal.Signals) -> None:
         """Sends a node a signal; after SIGKILL or SIGTERM returns when it is gone."""
         self._processes[node].send_signal(number)
         if number in (signal.SIGKILL, signal.SIGTERM):
-            self._processes[node].wait(20)
+            self._processes[node].wait(HANG)
 
     def leader(self) -> int:
         """Which node leads; waits until one does."""
@@ -115,7 +113,7 @@ class HiddenCluster:
             proxy.close()
         for process in self._processes.values():
             process.kill()
-            process.wait(20)
+            process.wait(HANG)
 
     def _verb(self, node: int) -> list[str]:
         return ["serve", "--form"] if node == 0 else ["serve", "--join", self.direct[0]]
@@ -125,11 +123,11 @@ class HiddenCluster:
 
     def _wait_for_voters(self, voters: int) -> None:
         def are_there() -> bool:
-            if any(process.poll() is not None for process in self._processes.values()):
-                raise _EndedError
+            for node, process in self._processes.items():
+                assert process.poll() is None, (self.directory / f"n{node}.log").read_text()
             return sum(member.voter for member in self._members()) == voters
 
-        wait_until(are_there, f"there are {voters} voters", _START_SECONDS)
+        wait_until(are_there, f"there are {voters} voters")
 
     def _members(self) -> list[Member]:
         """None while there is no leader."""
@@ -140,22 +138,18 @@ class HiddenCluster:
 
 @contextlib.contextmanager
 def run_hidden_cluster(
-    nodes: int = 3, kind: type[HiddenCluster] = HiddenCluster
+    nodes: int = 3,
+    kind: type[HiddenCluster] = HiddenCluster,
+    elections: Mapping[str, str] = NO_ELECTIONS,
 ) -> Iterator[HiddenCluster]:
     """A hidden cluster, ended in the end."""
-    with contextlib.ExitStack() as stack:
-        for _ in range(_STARTS_MAX):
-            directory = Path(tempfile.mkdtemp(prefix="holdfast-test-"))
-            stack.callback(shutil.rmtree, directory, ignore_errors=True)
-            cluster = kind(directory, nodes)
-            stack.callback(cluster.stop)
-            try:
-                cluster.start()
-            except _EndedError:
-                continue  # Somebody else has taken a port meanwhile.
+    with reserved(range(3 * nodes)) as ports, data_directory() as directory:
+        cluster = kind(directory, ports, elections)
+        try:
+            cluster.start()
             yield cluster
-            return
-        raise AssertionError("no cluster could be started")
+        finally:
+            cluster.stop()
 
 
 @pytest.fixture(scope="session")
@@ -169,3 +163,10 @@ def hidden_cluster(_shared_hidden_cluster: HiddenCluster) -> HiddenCluster:
     """A cluster behind proxies that pass everything on when the test begins."""
     _shared_hidden_cluster.mend()
     return _shared_hidden_cluster
+
+
+@pytest.fixture
+def electing_cluster() -> Iterator[HiddenCluster]:
+    """A cluster behind proxies for this test alone; an election can come at any time."""
+    with run_hidden_cluster(elections=QUICK_ELECTIONS) as cluster:
+        yield cluster

@@ -24,9 +24,9 @@ from holdfast._engine.credential import Credential
 from holdfast._engine.http2 import Connection
 from holdfast._engine.tls import Tls
 from tests.support.cluster import wait_until
+from tests.support.scale import HANG
 from tests.support.tls import CA, TOKEN, server_context
 
-_SECONDS = 10.0
 E = TypeVar("E", bound=Event)
 
 
@@ -35,7 +35,7 @@ class Peer:
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
-        self._sock.settimeout(_SECONDS)
+        self._sock.settimeout(HANG)
         self.h2 = H2Connection(H2Configuration(client_side=False, header_encoding="utf-8"))
         self.encoder = Encoder()
         """For frames that the test makes itself."""
@@ -152,6 +152,6 @@ def connected(*, is_secured: bool = False) -> Pair:
                 theirs.do_handshake()
     made: Future[Connection] = Future()
     loop.here().call_soon(lambda: made.set_result(Connection(loop.here(), ours, tls)))
-    pair = Pair(made.result(_SECONDS), ours, Peer(theirs))
+    pair = Pair(made.result(HANG), ours, Peer(theirs))
     pair.peer.await_event(SettingsAcknowledged)
     return pair

@@ -16,6 +16,9 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from tests.support.ports import reserved
+from tests.support.scale import HANG
+
 
 class Flow(enum.Enum):
     """What happens to bytes of one direction."""
@@ -42,13 +45,17 @@ class Proxy:
     Args:
         target: ``host:port``, which need not listen yet.
         seed: of what is lost.
-        port: to listen on; 0: any free one.
+        port: to listen on, reserved by the caller; 0: the proxy reserves one.
     """
 
     def __init__(self, target: str, seed: int = 0, port: int = 0) -> None:
         host, _, digits = target.rpartition(":")
         self._target = (host, int(digits))
+        self._owned = contextlib.ExitStack()
+        # Reserved, so that it is still free when the proxy listens again.
+        port = port or self._owned.enter_context(reserved([0]))[0]
         self._listener = socket.create_server(("127.0.0.1", port))
+        self._woken, self._waker = map(self._owned.enter_context, socket.socketpair())
         self._own = self._listener.getsockname()
         self._selector = selectors.DefaultSelector()
         self.address = f"127.0.0.1:{self._own[1]}"
@@ -104,8 +111,10 @@ class Proxy:
 
     def close(self) -> None:
         """Ends it."""
-        self._has_ended.set()
-        self._thread.join(5)
+        if not self._has_ended.is_set():
+            self._obey(self._has_ended.set)
+            self._thread.join(HANG)
+            self._owned.close()
 
     def _obey(self, command: Callable[[], None]) -> None:
         done = threading.Event()
@@ -115,7 +124,8 @@ class Proxy:
             done.set()
 
         self._commands.append(obey)
-        assert done.wait(5), "the proxy does not obey"
+        self._waker.send(b"!")
+        assert done.wait(HANG), "the proxy does not obey"
 
     def _drop_all(self) -> None:
         for pair in list(self._pairs):
@@ -135,11 +145,15 @@ class Proxy:
     def _run(self) -> None:
         self._listener.setblocking(False)
         self._selector.register(self._listener, selectors.EVENT_READ)
+        self._selector.register(self._woken, selectors.EVENT_READ)
         while not self._has_ended.is_set():
-            while self._commands:
-                self._commands.pop(0)()
-            for key, _ in self._selector.select(0.002):
-                if key.fileobj is self._listener:
+            # Only held bytes need polling: a test changes a flow without telling the thread.
+            holds = any(any(pair.waiting.values()) for pair in self._pairs)
+            for key, _ in self._selector.select(0.005 if holds else None):
+                if key.fileobj is self._woken:
+                    self._woken.recv(1)
+                    self._commands.pop(0)()
+                elif key.data is None:
                     self._accept()
                 else:
                     self._read(key.data, key.fileobj)
@@ -154,7 +168,7 @@ class Proxy:
             client, _ = self._listener.accept()
             self.connections += 1
             try:
-                server = socket.create_connection(self._target, timeout=1)
+                server = socket.create_connection(self._target, timeout=HANG)
             except OSError:
                 client.close()
                 return

@@ -1,9 +1,14 @@
-"""How much a test does, and what it found: cluster-tests/src/scale.rs in Python.
+"""How much a test does, how long it may take, and what it found.
 
-At full scale (``HOLDFAST_SCALE=full``) the counts and bounds are the ones that the project
-promises, for a machine that does nothing else. CI machines are shared and slow, and time is short:
-there the counts are small and the time bounds five times as long. What must *never* happen is the
-same at both.
+``HOLDFAST_SCALE`` has three values, as in cluster-tests/src/scale.rs:
+
+| value | counts | upper bounds on time |
+|---|---|---|
+| unset | small | only ``HANG`` |
+| ``timed`` | small | as promised, for a machine that does nothing else |
+| ``full`` | full | as promised |
+
+Order, counts and lower bounds are asserted at every scale.
 """
 
 from __future__ import annotations
@@ -14,15 +19,31 @@ from typing import TypeVar
 
 Amount = TypeVar("Amount")
 
-CI_SLACK = 5
-"""How many times as long everything may take at CI scale."""
+HANG = 60.0
+"""The limit of every wait that should end, in seconds. It ends a hang and measures nothing."""
+NEVER = 10 * HANG
+"""A ttl or a time-out that no test waits for, in seconds. Code that waits for it fails at HANG."""
+STALL = 2.0
+"""How long a loaded machine may hold up a process, in seconds, where a test waits for a timer."""
 variant = ""
 """Added to the names of figures while a test runs in another mode."""
 
 
+def _chosen() -> str:
+    chosen = os.environ.get("HOLDFAST_SCALE", "")
+    if chosen not in ("", "timed", "full"):
+        raise ValueError(f"HOLDFAST_SCALE is {chosen!r}; unset it, or use timed or full")
+    return chosen
+
+
 def is_full() -> bool:
     """Whether the full counts are asked for."""
-    return os.environ.get("HOLDFAST_SCALE") == "full"
+    return _chosen() == "full"
+
+
+def is_timed() -> bool:
+    """Whether the promised time bounds are checked."""
+    return _chosen() != ""
 
 
 def scale(full: Amount, ci: Amount) -> Amount:
@@ -31,8 +52,24 @@ def scale(full: Amount, ci: Amount) -> Amount:
 
 
 def bound(seconds: float) -> float:
-    """A time bound: as given at full scale, five times as long at CI scale."""
-    return scale(seconds, seconds * CI_SLACK)
+    """An upper bound on time: as given in a timed run, else ``HANG``."""
+    return seconds if is_timed() else HANG
+
+
+def expiring(seconds: float) -> float:
+    """A time-out that a test waits for, and within which something else has to happen first.
+
+    As given in a timed run, else at least ``STALL``.
+    """
+    return seconds if is_timed() else max(seconds, STALL)
+
+
+def lasting(seconds: float) -> float:
+    """A ttl or grace whose end a test waits for, of a lease that has to stay alive until then.
+
+    As given in a timed run. Otherwise long enough that a renewal may be ``STALL`` late.
+    """
+    return seconds if is_timed() else max(seconds, 2 * STALL)
 
 
 def report(what: str, figure: object) -> None:

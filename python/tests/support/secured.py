@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import binary
+from tests.support.checkout import binary
 from tests.support.hidden import HiddenCluster, run_hidden_cluster
 from tests.support.proxy import Proxy
+from tests.support.scale import HANG
 
 
 class SecuredCluster(HiddenCluster):
@@ -38,8 +39,9 @@ class SecuredCluster(HiddenCluster):
     def run(self, *arguments: str) -> str:
         """The output of a command of the admin, which must succeed."""
         access = ["--credential", str(self.credential), "--endpoints", ",".join(self.direct)]
+        access += ["--timeout", f"{HANG:.0f}s"]
         command = [binary(), *arguments, *access]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=HANG, check=False)
         assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
         return done.stdout
 

@@ -1,15 +1,18 @@
 """Takes the place of cargo in a build of the package: whatever was to be compiled is there already.
 
 ``HOLDFAST_BINARY`` names the program that the build gets, ``HOLDFAST_CARGO`` the real cargo, which
-is asked for all the rest.
+is asked for all the rest. The program and the file ``arguments``, which says what was to be
+compiled, go to ``CARGO_TARGET_DIR``.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 
 def main() -> int:
@@ -21,7 +24,10 @@ def main() -> int:
     workspace = json.loads(subprocess.run(asked, stdout=subprocess.PIPE, check=True).stdout)
     (package,) = [one for one in workspace["packages"] if one["manifest_path"] == manifest]
     (target,) = [one for one in package["targets"] if one["kind"] == ["bin"]]
-    binary = os.environ["HOLDFAST_BINARY"]
+    built = Path(os.environ["CARGO_TARGET_DIR"])
+    (built / "arguments").write_text(json.dumps(arguments))
+    # A copy, because maturin moves the file while other tests run the program.
+    binary = shutil.copy(os.environ["HOLDFAST_BINARY"], str(built / target["name"]))
     # The Cargo Book, "External tools": JSON messages.
     artifact = {
         "reason": "compiler-artifact",

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import pathlib
 
 import pytest
 
+from tests.wheel.build import build
+
 
 @pytest.fixture(scope="session")
 def wheels() -> pathlib.Path:
-    """The directory of the wheel; scripts/test-python builds it and names it."""
-    directory = os.environ.get("HOLDFAST_WHEELS")
-    if not directory:
-        pytest.fail("HOLDFAST_WHEELS names no directory: scripts/test-python base builds the wheel")
-    return pathlib.Path(directory)
+    """The directory of the wheel."""
+    return build()

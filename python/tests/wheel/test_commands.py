@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import os
+import json
 import pathlib
-import shutil
 import subprocess
-import sys
 
 import pytest
 
-from tests.support.cluster import binary
-from tests.support.guide import ROOT
+from tests.support.checkout import ROOT
+from tests.wheel.build import without_compiler
 from tests.wheel.environment import LIBRARIES, Environment
 
 SAID = {
@@ -22,29 +20,22 @@ SAID = {
 """By the command's name: how it exits with the argument ``version``, and what it says."""
 
 
-def install_from_git(environment: Environment, directory: pathlib.Path) -> None:
-    """Installs what is committed, as ``pip install git+URL#subdirectory=python`` does it.
+def install_from_source(environment: Environment, source: str, directory: pathlib.Path) -> None:
+    """Has pip build and install the package. The Rust part is not compiled, see ``cargo.py``."""
+    options = ["--no-index", "--no-build-isolation", "--no-deps", "--no-compile"]
+    stored = "--config-settings=maturin.build-args=--compression-method stored"
+    variables = without_compiler(directory)
+    environment.pip("install", *options, stored, source, PYTHONPATH=LIBRARIES, **variables)
 
-    The Rust part is not compiled once more, see ``cargo.py``.
-    """
-    cargo = shutil.which("cargo")
-    if cargo is None or not (ROOT / ".git").exists():
-        pytest.skip("there is no cargo, or this is no clone of the repository")
-    instead = directory / "cargo"
-    instead.write_text(
-        f'#!/bin/sh\nexec {sys.executable} {ROOT}/python/tests/wheel/cargo.py "$@"\n'
-    )
-    instead.chmod(0o755)
-    tools = [directory, pathlib.Path(sys.executable).parent, pathlib.Path(cargo).parent]
-    environment.pip(
-        *("install", "--no-index", "--no-build-isolation", "--no-deps"),
-        f"git+file://{ROOT}#subdirectory=python",
-        PATH=os.pathsep.join([*map(str, tools), os.defpath]),
-        PYTHONPATH=LIBRARIES,
-        HOME=str(pathlib.Path.home()),
-        HOLDFAST_BINARY=binary(),
-        HOLDFAST_CARGO=cargo,
-    )
+
+def test_pip_builds_an_optimised_server(tmp_path: pathlib.Path) -> None:
+    """``pip install ./python`` asks cargo for the profile of packages, not for that of tests."""
+    environment = Environment(tmp_path / "environment", tmp_path)
+    install_from_source(environment, str(ROOT / "python"), tmp_path)
+    arguments = json.loads((tmp_path / "arguments").read_text())
+    assert arguments[arguments.index("--profile") + 1] == "dist"
+    profile = (ROOT / "Cargo.toml").read_text().partition("\n[profile.dist]\n")[2].split("\n[")[0]
+    assert 'inherits = "release"' in profile.splitlines()
 
 
 @pytest.mark.parametrize("source", ["wheel", "git"])
@@ -54,9 +45,11 @@ def test_commands_run(source: str, tmp_path: pathlib.Path, request: pytest.Fixtu
     programs = environment.root / "bin"
     before = set(programs.iterdir())
     if source == "wheel":
-        environment.install("--no-deps")
+        environment.install("--no-deps", "--no-compile")
+    elif (ROOT / ".git").exists():
+        install_from_source(environment, f"git+file://{ROOT}#subdirectory=python", tmp_path)
     else:
-        install_from_git(environment, tmp_path)
+        pytest.skip("this is not a clone of the repository")
     commands = {path.name for path in set(programs.iterdir()) - before}
     assert commands == SAID.keys()
     for command, (status, said) in SAID.items():

@@ -9,7 +9,10 @@ import zipfile
 
 import pytest
 
-from tests.support.scale import bound, report
+import holdfast
+from tests.support.checkout import ROOT
+from tests.support.cluster import NO_ELECTIONS
+from tests.support.scale import HANG, bound, report
 from tests.wheel.environment import LIBRARIES, Environment
 
 # Not Axon: its exceptions are those of holdfast.stm where it is installed.
@@ -46,14 +49,23 @@ def test_one_wheel_has_the_server_the_package_and_both_licences(wheels: pathlib.
         assert [name for name in names if name.endswith(f".dist-info/licenses/{licence}")]
     strangers = [name for name in names if not name.startswith(("holdfast/", "holdfast_cluster-"))]
     assert strangers == []
+    assert [name for name in names if name.endswith(".pyc")] == []
     assert [name for name in names if name.startswith("holdfast/") and "test" in name] == []
     report("size of the wheel", f"{wheel.stat().st_size / 2**20:.0f} MiB")
+
+
+def test_package_wheel_and_workspace_have_one_version(wheels: pathlib.Path) -> None:
+    workspace = (ROOT / "Cargo.toml").read_text().partition("[workspace.package]\n")[2]
+    assert f'version = "{holdfast.__version__}"' in workspace.split("\n[")[0].splitlines()
+    (wheel,) = wheels.glob("*.whl")
+    assert wheel.name.split("-")[1] == holdfast.__version__
 
 
 def test_a_cluster_runs_from_the_wheel(installed: Installed, tmp_path: pathlib.Path) -> None:
     """B1: the installed command is all that a cluster needs."""
     began = time.monotonic()
     variables = {"XDG_STATE_HOME": str(tmp_path / "state"), "HOLDFAST_NAME": "wheel"}
+    variables.update(NO_ELECTIONS, HOLDFAST_TIMEOUT=f"{HANG:.0f}s")
     data = str(tmp_path / "data")
     installed.run("holdfast", "up", "--base-port", "0", "--data-dir", data, **variables)
     try:
@@ -62,7 +74,7 @@ def test_a_cluster_runs_from_the_wheel(installed: Installed, tmp_path: pathlib.P
         nodes = json.loads(installed.run("holdfast", "ps", "-o", "json", **variables))["nodes"]
         answer = installed.python(
             "from holdfast import Client\n"
-            f"state = Client({nodes[0]['endpoint']!r}).state\n"
+            f"state = Client({nodes[0]['endpoint']!r}, deadline={HANG}).state\n"
             "print(state.get(state.get_object_id('one', 'demo'), 'greeting').value)",
             PYTHONPATH=LIBRARIES,
         )

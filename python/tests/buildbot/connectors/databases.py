@@ -21,8 +21,7 @@ from twisted.internet import reactor as real_reactor
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.threads import blockingCallFromThread
 
-WITHIN_S = 60.0
-"""Nothing that a test asks of the reactor takes that long."""
+from tests.support.scale import HANG
 
 
 class Reactor:
@@ -43,7 +42,7 @@ class Reactor:
         """Calls a function on the reactor's thread; the result of its Deferred, or its error."""
 
         def call() -> Deferred[Any]:
-            return maybeDeferred(function, *args, **kwargs).addTimeout(WITHIN_S, real_reactor)
+            return maybeDeferred(function, *args, **kwargs).addTimeout(HANG, real_reactor)
 
         return blockingCallFromThread(real_reactor, call)
 

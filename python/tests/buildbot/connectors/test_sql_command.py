@@ -19,7 +19,9 @@ from tests.buildbot.connectors.databases import (
     running_master,
 )
 from tests.buildbot.connectors.sql_database import VALUES, Database
-from tests.support.cluster import Cluster, binary
+from tests.support.checkout import binary
+from tests.support.cluster import Cluster
+from tests.support.scale import HANG
 
 ROWS = 2 + 2 + 3 + len(VALUES) + 1
 
@@ -42,7 +44,7 @@ class Command:
             input=source,
             env=self.environment,
             capture_output=True,
-            timeout=60,
+            timeout=HANG,
             check=False,
         )
 

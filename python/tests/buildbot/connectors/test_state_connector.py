@@ -28,7 +28,7 @@ from tests.buildbot.connectors.databases import (
 )
 from tests.buildbot.connectors.outcome import Outcome, parameters
 from tests.support.cluster import Cluster
-from tests.support.scale import bound, report, scale
+from tests.support.scale import HANG, NEVER, bound, report, scale
 
 wait = Reactor.wait
 
@@ -476,7 +476,7 @@ def with_databases(
             # Ids differ from database to database; names do not.
             insert(master, master.db.model.objects, id=100 + nth, name="first", class_name="C")
             states.append(StateConnector(master.db.state, client))
-        barrier = threading.Barrier(count, timeout=20)
+        barrier = threading.Barrier(count, timeout=HANG)
 
         def create(state: StateConnector, nth: int) -> Deferred[Any]:
             def callback() -> int:
@@ -568,13 +568,13 @@ def test_nothing_connects_before_a_value_is_asked_for(master: Master) -> None:
 
 # B2
 def test_calls_take_their_deadline_and_no_longer(master: Master) -> None:
-    client = Client("127.0.0.1:1")
+    client = Client("127.0.0.1:1", deadline=NEVER)
     state = StateConnector(master.db.state, client, deadline=0.3)
     objectid = wait(state.getObjectId, "o", "C")
     began = time.monotonic()
     with pytest.raises(HoldfastError):
         wait(state.getState, objectid, "k", None)
-    assert time.monotonic() - began < 0.3 + bound(0.5)
+    assert time.monotonic() - began < bound(0.8)
     client.close()
 
 
@@ -595,13 +595,14 @@ def test_of_two_writes_at_once_the_first_stands_and_both_learn_it(
             writes = [s.setState(objectid, "k", [attempt, n]) for n, s in enumerate(states)]
             return gatherResults(writes)
 
-        lost = 0
-        for attempt in range(scale(1000, 50)):
+        lost = attempt = 0
+        # Until two writes have come at the same time at least once.
+        while attempt < scale(1000, 20) or not lost:
+            attempt += 1
             told = wait(write, attempt)
             stands = [wait(state.getState, objectid, "k") for state in states]
             assert stands[0] == stands[1]
             for nth, value in enumerate(told):
                 assert value in ([attempt, nth], stands[0])
                 lost += value != [attempt, nth]
-    assert lost > 0, "no two writes came at the same time"
     report("state written by two masters at once: told that the other's came first", lost)

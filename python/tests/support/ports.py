@@ -1,0 +1,46 @@
+"""Ports that stay ours, also while a node or a proxy does not listen on them.
+
+A port is reserved among test processes by a lock on a file named after it, as in
+cluster-tests/src/ports.rs. The kernel drops the lock when the process ends.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import random
+import socket
+import tempfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+FIRST, END = 7_600, 10_000
+"""Above the ports that the guides name. Below those of ``holdfast up --base-port 0``, which takes
+no locks, and those that the kernel gives to connections."""
+
+
+@contextlib.contextmanager
+def reserved(offsets: Iterable[int]) -> Iterator[list[int]]:
+    """Free ports at these distances from the first one; no other test gets them meanwhile."""
+    offsets = list(offsets)
+    bases = range(FIRST, END - max(offsets))
+    # At random, so that the clients of a cluster that has ended seldom meet the next one.
+    for base in random.SystemRandom().sample(bases, len(bases)):
+        ports = [base + offset for offset in offsets]
+        with contextlib.ExitStack() as locks:
+            if all(_try_to_reserve(port, locks) for port in ports):
+                yield ports
+                return
+    raise AssertionError(f"no {len(offsets)} free ports from {FIRST} to {END}")
+
+
+def _try_to_reserve(port: int, locks: contextlib.ExitStack) -> bool:
+    directory = Path(tempfile.gettempdir(), "holdfast-test-ports")
+    directory.mkdir(exist_ok=True)
+    lock = locks.enter_context((directory / str(port)).open("a"))
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        return False
+    return True
