@@ -35,9 +35,38 @@ pytest_plugins = ["tests.support.outcomes"]
 
 TEST_SECONDS_MAX = scale(60, 3) * HANG
 """Of one test with its fixtures. It ends the waits that have no limit themselves."""
-WORKERS = 5
+WORKERS = 4
 """More than there are cores, because most tests wait. Each worker starts its own clusters."""
-LONGEST_FIRST = []
+LONGEST_FIRST = [
+    "base/test_leases",
+    "base/test_engine",
+    "stm/test_trouble",
+    "persistence/test_listing",
+    "wheel/test_commands",
+    "base/test_vectors",
+    "persistence/test_cluster",
+    "persistence/test_contract",
+    "base/test_aio",
+    "base/test_twisted",
+    "guides/test_guides",
+    "wheel/test_old_name",
+    "buildbot/test_commits",
+    "buildbot/test_watchdog",
+    "buildbot/test_failover",
+    "buildbot/test_outages",
+    "buildbot/test_one_database",
+    "buildbot/test_guide",
+    "buildbot/test_pollers",
+    "buildbot/test_reconfig",
+    "buildbot/test_rivals",
+    "buildbot/test_services",
+    "buildbot/connectors/test_sql_command",
+    "buildbot/test_recovery",
+    "buildbot/test_secured",
+    "buildbot/test_many",
+    "gc3/test_script",
+    "gc3/test_guide",
+]
 """Workers take whole files. These start first, so that no worker is left alone with one of them."""
 
 # Tests must not use the credential of the user's own cluster.

@@ -83,7 +83,7 @@ def test_owner_is_told_when_the_cluster_ends_the_lease(client):
 # M5: it is told when it comes, also while no renewal is due for long.
 def test_loss_is_told_whatever_the_renewals_wait_for(client, monkeypatch):
     monkeypatch.setattr("holdfast.lease.TICK", 3600.0)
-    lease = _hold(client, "one", ttl=600.0)
+    lease = _hold(client, "one")
     lease._core.life.shorten(boottime.now() + 0.2)
     assert lease.wait_lost(HANG) == Loss.EXPIRED
 
@@ -271,7 +271,7 @@ def test_lease_with_grace_outlives_nodes_that_stop(electing_cluster, namespace, 
 def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace):
     proxy, address = electing_cluster.proxies[0], electing_cluster.endpoints[0]
     with Client(address, namespace=namespace) as client:
-        lease = _hold(client, "one", ttl=600.0, grace=120.0)
+        lease = _hold(client, "one", grace=120.0)
         life = lease._core.life
         wait_until(lambda: life._graced is not None, "the only node it knows is told")
         client.masters.find_id("two")  # once this is answered, that has come
@@ -289,7 +289,7 @@ def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
 ):
     monkeypatch.setattr("holdfast._engine.attach.pause", lambda _: 3600.0)  # it is told to nobody
     with hidden_cluster.client(namespace=namespace) as client:
-        lease = _hold(client, "one", ttl=600.0, grace=120.0)
+        lease = _hold(client, "one", grace=120.0)
         life = lease._core.life
         wait_until(lambda: life._graced is not None, "a node is told")
         for proxy in hidden_cluster.proxies:

@@ -240,7 +240,7 @@ def test_whoever_waits_for_a_creator_gives_up_in_time(client, cluster):
         assert has_right.wait(HANG)
         try:
             with pytest.raises(NotApplied, match="still creating"):
-                client.state.create_exclusive(object_id, "key", lambda _: b"2", wait=0.3)
+                client.state.create_exclusive(object_id, "key", lambda _: b"2", wait=expiring(0.3))
             # A right that was never given is no right.
             with pytest.raises(CreationLost):
                 task.start(

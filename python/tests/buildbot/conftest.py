@@ -38,10 +38,15 @@ def pair_namespace(request):
 
 
 @pytest.fixture(scope="module")
-def _pair(pair_cluster, pair_namespace, site, tmp_path_factory):
-    repository = Repository(tmp_path_factory.mktemp("pair") / "repository")
+def pair_source(tmp_path_factory):
+    """The change source of ``pair``, as a line of ``master.cfg``."""
+    return git_source(Repository(tmp_path_factory.mktemp("pair") / "repository"))
+
+
+@pytest.fixture(scope="module")
+def _pair(pair_cluster, pair_namespace, pair_source, site):
     config = holdfast(pair_cluster, pair_namespace, lease=LEASE, watchdog=WATCHDOG)
-    config += git_source(repository) + SCHEDULERS
+    config += pair_source + SCHEDULERS
     config += f"from tests.buildbot import cut; cut.install(basedir, {pair_cluster.text!r})\n"
     # As often as it shows itself, and some times more, the plug-in looks into the database.
     config += "from tests.buildbot.heart import beat; beat(12)\n"
@@ -52,7 +57,7 @@ def _pair(pair_cluster, pair_namespace, site, tmp_path_factory):
 
 @pytest.fixture
 def pair(_pair):
-    """Two masters that run, with a GitPoller of which one is the owner."""
+    """Two masters that run, with a poller of which one is the owner."""
     _pair.start()
     _pair.wait_poll(0)
     return _pair

@@ -43,6 +43,10 @@ c['buildbotNetUsageData'] = None
 c['change_source'] = []
 c['services'] = [Probe()]
 """
+IDLE_SOURCE = """
+c['change_source'].append(StampedPoller(name='idle', pollInterval=1, pollAtLaunch=True))
+"""
+"""A line of ``master.cfg``, for tests that ask only who polls: a poll of git takes 0.1 s of CPU."""
 
 
 def now():

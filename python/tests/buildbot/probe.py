@@ -12,7 +12,7 @@ from twisted.internet import defer, task
 
 REQUEST = "probe-request.py"
 ANSWER = "probe-answer.json"
-PERIOD = 0.02
+PERIOD = 0.05
 
 
 class Probe(BuildbotService):

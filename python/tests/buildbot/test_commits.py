@@ -14,13 +14,13 @@ from tests.support.scale import HANG, report, scale
 
 from .masters import LEASE, Pair, Repository, git_source, holdfast, now
 
-COMMITS = scale(300, 20)
+COMMITS = scale(300, 12)
 FAULTS = scale(9, 3)
 FAULT_EVERY = scale(10.0, 1.0)
 """Seconds from one fault to the next, beside what it takes until all is well again."""
 COMMITS_MAX = 5
 """How many come at once at most, so that a poll has several changes to add."""
-AMID = scale(40, 8)
+AMID = scale(40, 6)
 """Commits that a poll is interrupted in."""
 SIGNAL_AT_THIRD_CHANGE = """
 import os

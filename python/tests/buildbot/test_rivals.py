@@ -7,16 +7,15 @@ import shutil
 from holdfast.buildbot.cluster import INSTANCE_FILE
 from tests.support.scale import bound, lasting, scale
 
-from .masters import Pair, Repository, git_source, holdfast, now
+from .masters import IDLE_SOURCE, Pair, holdfast, now
 
 LEASE = lasting(1.0)
 
 
 # M3: the first one does not notice; the second one takes its place when it is gone.
-def test_second_master_of_a_name_is_refused(cluster, site, tmp_path):
-    repository = Repository(tmp_path / "repository")
+def test_second_master_of_a_name_is_refused(cluster, site):
     config = holdfast(cluster, "rivals", lease=LEASE, master_name="the-one")
-    config += git_source(repository)
+    config += IDLE_SOURCE
     both = Pair(site.master("rivals-a", config), site.master("rivals-b", config))
     first, second = both.masters
     try:

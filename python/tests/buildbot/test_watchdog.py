@@ -6,11 +6,18 @@ import contextlib
 import sqlite3
 import threading
 
+import pytest
+
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, bound, scale
 
 from .conftest import WATCHDOG
-from .masters import LEASE, now
+from .masters import IDLE_SOURCE, LEASE, now
+
+
+@pytest.fixture(scope="module")
+def pair_source(pair_source):
+    return scale(pair_source, IDLE_SOURCE)
 
 
 @contextlib.contextmanager

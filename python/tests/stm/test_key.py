@@ -15,10 +15,11 @@ import pytest
 
 from holdfast.stm import key as keys
 from holdfast.stm.key import KEY_BYTES_MAX, Part, RawKey
+from tests.support.scale import scale
 
 VECTORS = pathlib.Path(__file__).parents[3] / "proto" / "vectors" / "stm_keys.json"
 SEED = 4
-ROUNDS = 20_000
+ROUNDS = scale(20_000, 5_000)
 
 
 def vectors(name: str) -> list[dict[str, Any]]:

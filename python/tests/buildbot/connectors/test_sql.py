@@ -17,7 +17,7 @@ from holdfast.buildbot import sql
 from holdfast.buildbot.export_file import Head, Writer
 from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
 from tests.buildbot.connectors.sql_database import VALUES, Database
-from tests.support.scale import report, scale
+from tests.support.scale import HANG, report, scale
 
 
 def exported(database: Database) -> bytes:
@@ -51,7 +51,9 @@ def run(*arguments: str, source: bytes = b"") -> subprocess.CompletedProcess[byt
     python = [sys.executable, "-m", "holdfast.buildbot.sql", *arguments]
     root = Path(__file__).parents[3]
     environment = {**os.environ, "PYTHONPATH": str(root)}
-    return subprocess.run(python, input=source, capture_output=True, env=environment, check=False)
+    return subprocess.run(
+        python, input=source, capture_output=True, env=environment, timeout=HANG, check=False
+    )
 
 
 # S7
