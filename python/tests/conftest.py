@@ -15,6 +15,7 @@ from tests.support.cluster import (  # noqa: F401 - fixtures
     faulty_cluster,
     namespace,
     pausable_cluster,
+    three_nodes,
 )
 from tests.support.hidden import (  # noqa: F401 - fixtures
     _shared_hidden_cluster,

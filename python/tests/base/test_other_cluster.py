@@ -135,8 +135,6 @@ def test_write_that_was_on_its_way_is_unknown(place):
         writing = client.engine.write(calls.SET_STATE, request)
         wait_until(lambda: sum(p.bytes_up for p in place.proxies) > carried, "it was sent")
         place.replace()
-        for proxy in place.proxies:
-            proxy.down = Flow.PASS
         with pytest.raises(OutcomeUnknown, match="cluster"):
             writing.result()
         # Nobody will ever tell, so it is not waited for.
@@ -241,7 +239,7 @@ def test_endpoints_of_two_clusters_are_refused(cluster, hidden_cluster, namespac
 
 # No hopping: with its own cluster down, a client does not turn to another one that answers.
 @pytest.mark.usefixtures("early_last_copy")
-def test_client_waits_for_its_cluster_beside_another_one(place, cluster):
+def test_client_waits_for_its_cluster_beside_another_one(place, three_nodes):
     own, other = place.proxies[:2], place.proxies[2]
     other.refuse()
     with place.client() as client:
@@ -250,7 +248,7 @@ def test_client_waits_for_its_cluster_beside_another_one(place, cluster):
         for proxy in own:
             proxy.refuse()
         wait_until_disconnected(client)
-        other.lead_to(cluster.endpoints[2])
+        other.lead_to(three_nodes.endpoints[2])
         other.listen()
         with (
             hurried(expiring(1.0), client),

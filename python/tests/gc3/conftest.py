@@ -14,7 +14,7 @@ import holdfast.gc3  # noqa: F401 # it registers the stores
 def url_of(cluster, namespace, **parameters):
     """The URL of a store as GC3Pie can read it: one host, the others as peers."""
     first, *others = cluster.endpoints
-    query = {"peers": ",".join(others), **parameters}
+    query = {"peers": ",".join(others or [first]), **parameters}
     text = "&".join(f"{name}={value}" for name, value in query.items())
     return f"holdfast://{first}/{namespace}?{text}"
 

@@ -160,12 +160,12 @@ def test_upload_goes_on_after_its_stream_broke(cluster, namespace, sent):
 
 
 # P3 P6: a silent node does not hold an upload up.
-def test_upload_goes_on_at_another_node(cluster, namespace, monkeypatch):
+def test_upload_goes_on_at_another_node(three_nodes, namespace, monkeypatch):
     monkeypatch.setattr(uploading, "_SILENCE_MAX", scale(uploading._SILENCE_MAX, 1.0))
     body = os.urandom(8 << 20)
     # The leader would be asked first.
-    other = cluster.nodes[cluster.followers()[0]]["endpoint"]
-    with Proxy(cluster.endpoints[0]) as proxy:
+    other = three_nodes.nodes[three_nodes.followers()[0]]["endpoint"]
+    with Proxy(three_nodes.endpoints[0]) as proxy:
         uri = f"holdfast://{proxy.address}/{namespace}?peers={other}"
         store = ClusterStore(uri)
         only_these(store)
@@ -177,7 +177,7 @@ def test_upload_goes_on_at_another_node(cluster, namespace, monkeypatch):
         proxy.down, proxy.up = Flow.HOLD, Flow.PASS
         saving.join(bound(20))
         assert not saving.is_alive()
-    direct = ClusterStore(f"holdfast://{cluster.text}/{namespace}")
+    direct = ClusterStore(f"holdfast://{three_nodes.text}/{namespace}")
     (id_,) = direct.list(class_name="Big")
     assert direct.load(id_).body == body
 

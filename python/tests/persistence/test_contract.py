@@ -20,6 +20,7 @@ from holdfast.persistence import (
 from holdfast.persistence.record import BODY_BYTES_MAX
 from tests.persistence import classes
 from tests.persistence.classes import Job
+from tests.support.cluster import wait_until
 from tests.support.scale import scale
 
 LOWEST = "1000000000000000"
@@ -389,14 +390,14 @@ def test_tree_is_seen_whole(open_store):
 
     reader = threading.Thread(target=look)
     reader.start()
-    saves = 0
     try:
-        # Until enough loads have run beside saves.
-        while reader.is_alive() and min(saves, len(loads)) < scale(200, 20):
-            saves += 1
+        for nth in range(scale(200, 20)):
             for job in (root, *children):
-                job.command, job.changed = str(saves), True
+                job.command, job.changed = str(nth), True
             writer.save(root)
+            # Each save meets a load, and no load is overtaken so often that it gives up.
+            ended = len(loads)
+            wait_until(lambda ended=ended: len(loads) > ended, "a load ends")
     finally:
         done.set()
         reader.join()

@@ -110,8 +110,6 @@ def test_uncertain_commit_is_settled_by_the_new_cluster(place: Place) -> None:
                 with pytest.raises(CommitUncertain):
                     committing.result(HANG)
         place.replace()
-        for proxy in place.proxies:
-            proxy.down = Flow.PASS
         for one in (client, other):
             assert Store(one).usevar("key").version == 0
         with pytest.raises(ClusterReplaced):

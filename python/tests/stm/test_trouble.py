@@ -245,8 +245,11 @@ def pause(cluster: Cluster, nodes: list[str]) -> None:
 
 # T3: and what the copy was made to hold meanwhile is committed on top.
 def test_uncertain_commit_is_settled_by_committing_again(
-    pausable_cluster: Cluster, stores: Stores
+    pausable_cluster: Cluster, namespace: str
 ) -> None:
+    def stores() -> Store:
+        return Store(pausable_cluster.client(namespace=namespace))
+
     # Each has a session; who has no more can do nothing that would be uncertain.
     copy, same, other = (stores().usevar(key) for key in "xyz")
     store = stores()
@@ -275,13 +278,14 @@ def test_uncertain_commit_is_settled_by_committing_again(
 
 # T3 G4: whoever has not sent it cannot settle it, and says so.
 def test_uncertain_commit_is_not_settled_by_a_forks_child(
-    pausable_cluster: Cluster, stores: Stores, namespace: str
+    pausable_cluster: Cluster, namespace: str
 ) -> None:
     with ProcessPoolExecutor(1, spawn) as processes:
         processes.submit(
             settle_in_child, pausable_cluster.endpoints, namespace, pausable_cluster
         ).result(HANG)
-    assert stores().usevar("x").version == 2
+    with pausable_cluster.client(namespace=namespace) as client:
+        assert Store(client).usevar("x").version == 2
 
 
 def settle_in_child(endpoints: list[str], namespace: str, cluster: Cluster) -> None:

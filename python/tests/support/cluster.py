@@ -1,9 +1,10 @@
 """Real clusters for tests: processes on loopback, on free ports, gone when the test is.
 
-``cluster`` is one healthy cluster of three nodes that all tests of a process share, each in a
-``namespace`` of its own. It holds no election, however loaded the machine is. A test that ends a
-leader or restarts all nodes uses ``faulty_cluster``, which has the election timeouts of production:
-there an election can come at any time. Other tests start a cluster with :func:`run_cluster`.
+``cluster`` is one healthy cluster that all tests of a process share, each in a ``namespace`` of its
+own. It has one node, or three in a timed run; ``three_nodes`` always has three. Neither holds an
+election, however loaded the machine is. A test that ends a leader or restarts all nodes uses
+``faulty_cluster``, which has the election timeouts of production: there an election can come at any
+time. Other tests start a cluster with :func:`run_cluster`.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ _numbers = itertools.count(1)
 def elections_after(seconds: float) -> dict[str, str]:
     """The settings of nodes that elect another leader after so long a silence."""
     return {
-        "HOLDFAST_HEARTBEAT_MS": "200",
+        # Seldom, because heartbeats are most of what an idle node costs.
+        "HOLDFAST_HEARTBEAT_MS": f"{seconds * 100:.0f}",
         "HOLDFAST_ELECTION_MIN_MS": f"{seconds * 1000:.0f}",
         "HOLDFAST_ELECTION_MAX_MS": f"{seconds * 1000 + 1000:.0f}",
     }
@@ -219,15 +221,23 @@ def wait_until_disconnected(client: Client) -> None:
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
     """A healthy cluster that all tests share; they leave it healthy."""
+    # A write takes a fraction of the processor time that it takes on three nodes.
+    with run_cluster(3 if is_timed() else 1) as shared:
+        yield shared
+
+
+@pytest.fixture(scope="module")
+def three_nodes() -> Iterator[Cluster]:
+    """A healthy cluster for the tests of a file that need followers or several endpoints."""
     with run_cluster() as shared:
         yield shared
 
 
 @pytest.fixture
-def pausable_cluster(cluster: Cluster) -> Iterator[Cluster]:
-    """The shared cluster, for a test that pauses followers; they go on when it ends."""
-    yield cluster
-    cluster.mend()
+def pausable_cluster(three_nodes: Cluster) -> Iterator[Cluster]:
+    """For a test that pauses followers; they go on when it ends."""
+    yield three_nodes
+    three_nodes.mend()
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,6 @@
 """A cluster whose nodes clients can reach only where a test wants them to: through its proxies.
 
-``hidden_cluster`` is one that all tests of a process share, mended before each test; it holds no
+``hidden_cluster`` is one that the tests of a file share, mended before each test; it holds no
 elections. A test that ends or pauses nodes uses ``electing_cluster``, or starts a cluster with
 :func:`run_hidden_cluster`.
 What nodes say of the leader's address leads nowhere, so that a client cannot go around a proxy.
@@ -152,7 +152,7 @@ def run_hidden_cluster(
             cluster.stop()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def _shared_hidden_cluster() -> Iterator[HiddenCluster]:
     with run_hidden_cluster() as cluster:
         yield cluster

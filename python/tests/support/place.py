@@ -1,6 +1,6 @@
 """Addresses at which one cluster is replaced by another one, as clients see it.
 
-Both are clusters that all tests share, so nothing is stopped and started: proxies lead to the one
+The tests of a file share both clusters, so nothing is stopped and started: proxies lead to the one
 first, and then to the other. ``tests/base/test_purged_cluster.py`` does it with real ports.
 """
 
@@ -66,8 +66,8 @@ def give_out(make: Callable[[str], int], id_: int) -> None:
 
 
 @pytest.fixture
-def place(hidden_cluster: HiddenCluster, cluster: Cluster, namespace: str) -> Iterator[Place]:
+def place(hidden_cluster: HiddenCluster, three_nodes: Cluster, namespace: str) -> Iterator[Place]:
     """Where there is a cluster that is going to be replaced."""
-    place = Place(hidden_cluster, cluster, namespace)
+    place = Place(hidden_cluster, three_nodes, namespace)
     yield place
     place.close()

@@ -95,10 +95,16 @@ class Proxy:
         self._obey(self._drop_all)
 
     def lead_to(self, target: str) -> None:
-        """Breaks all connections; new ones lead to another address."""
+        """Breaks all connections; new ones lead to another address, and pass everything on."""
         host, _, port = target.rpartition(":")
-        self._target = (host, int(port))
-        self.cut()
+
+        # In one step: a new connection that lost some bytes would wait for them until its deadline.
+        def change() -> None:
+            self._target = (host, int(port))
+            self._drop_all()
+            self.up = self.down = Flow.PASS
+
+        self._obey(change)
 
     def refuse(self) -> None:
         """Breaks all connections and takes no more. Returns when it is done."""

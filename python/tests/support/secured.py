@@ -61,7 +61,7 @@ class SecuredNode(SecuredCluster):
         return self.direct[node]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def _shared_secured_cluster() -> Iterator[HiddenCluster]:
     with run_hidden_cluster(3, SecuredCluster) as cluster:
         yield cluster

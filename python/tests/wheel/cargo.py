@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -26,8 +25,9 @@ def main() -> int:
     (target,) = [one for one in package["targets"] if one["kind"] == ["bin"]]
     built = Path(os.environ["CARGO_TARGET_DIR"])
     (built / "arguments").write_text(json.dumps(arguments))
-    # A copy, because maturin moves the file while other tests run the program.
-    binary = shutil.copy(os.environ["HOLDFAST_BINARY"], str(built / target["name"]))
+    # A stripped copy: maturin moves the file while other tests run the program.
+    binary = str(built / target["name"])
+    subprocess.run(["strip", "-o", binary, os.environ["HOLDFAST_BINARY"]], check=True)
     # The Cargo Book, "External tools": JSON messages.
     artifact = {
         "reason": "compiler-artifact",
