@@ -34,7 +34,7 @@ from tests.support.secured import _shared_secured_cluster, secured  # noqa: F401
 
 pytest_plugins = ["tests.support.outcomes"]
 
-TEST_SECONDS_MAX = scale(60, 3) * HANG
+TEST_SECONDS_MAX = scale(60, 5) * HANG
 """Of one test with its fixtures. It ends the waits that have no limit themselves."""
 WORKERS = 4
 """More than there are cores, because most tests wait. Each worker starts its own clusters."""

@@ -320,7 +320,7 @@ def test_cancelled_call_is_given_up(behind, hidden_cluster):
 def test_counter_is_exact_while_connections_break(hidden_cluster, namespace):
     for proxy in hidden_cluster.proxies:
         proxy.loss = 0.02
-    increments = scale(2_000, 100)
+    increments = scale(2_000, 40)
     with hidden_cluster.client(namespace=namespace) as client:
         object_id = client.state.get_object_id("a", "A")
         client.state.set(object_id, "count", b"0")

@@ -14,6 +14,7 @@ import pytest
 from tests.support.checkout import ROOT, binary
 from tests.support.cluster import planned_cluster
 from tests.support.guide import Guide, blocks
+from tests.support.scale import HANG
 from tests.support.tls import files_with_secret
 
 
@@ -26,6 +27,8 @@ def installed(site):
     return {"binary": binary(), "libraries": site.env()["PYTHONPATH"]}
 
 
+# It runs a dozen programs of Buildbot in turn; each block has the limit against hangs.
+@pytest.mark.timeout(15 * HANG)
 def test_all_blocks_of_the_guide_run(installed, tmp_path):
     with planned_cluster() as cluster:
         try:
