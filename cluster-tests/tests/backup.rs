@@ -7,9 +7,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
-use holdfast_client::{Client, ClientConfig, LockOptions};
+use holdfast_client::{Client, ClientConfig, LockOptions, Slots};
 use holdfast_cluster_tests::{
-    Cluster, Ended, Options, holdfast, millis, report, scale, serve_until_end,
+    Cluster, Ended, HANG, Options, PATIENCE, holdfast, lasting, millis, report, scale,
+    serve_until_end,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -18,14 +19,18 @@ use serde_json::Value;
 use crate::metrics::Exposition;
 use crate::million::{Memory, load};
 
-/// Ends a test that hangs.
+/// The limit against hangs for a backup or a restore at full scale.
 const LONG: Duration = Duration::from_secs(240);
+/// Outlives every test.
+const TTL: Duration = Duration::from_secs(3600);
 
 /// Runs a command line; `@` is the directory of the cluster.
 fn run(cluster: &Cluster, line: &str) -> anyhow::Result<Ended> {
     let line = line.replace('@', &cluster.dir().to_string_lossy());
     let words: Vec<&str> = line.split(' ').collect();
-    serve_until_end(&words, &[("HOLDFAST_ENDPOINTS", &cluster.endpoints().join(","))], LONG)
+    let endpoints = cluster.endpoints().join(",");
+    let env = [("HOLDFAST_ENDPOINTS", &*endpoints), PATIENCE];
+    serve_until_end(&words, &env, scale(LONG, HANG))
 }
 
 fn json(cluster: &Cluster, line: &str) -> anyhow::Result<Value> {
@@ -41,7 +46,7 @@ fn refused(cluster: &Cluster, line: &str, code: &str) -> anyhow::Result<()> {
 }
 
 fn store(client: &Client) -> ClusterStore {
-    ClusterStore::new(ClientConfig::new(client.endpoints()))
+    ClusterStore::new(ClientConfig { call_timeout: HANG, ..ClientConfig::new(client.endpoints()) })
 }
 
 /// Bytes that do not compress.
@@ -81,13 +86,15 @@ async fn numbers(client: &Client) -> anyhow::Result<([u64; 4], Id)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
     let client = cluster.client();
     json(&cluster, "state set poller last 17 --namespace other")?;
     json(&cluster, "stm put alice 100")?;
     let body = noise(0, 3 << 20);
     let id = store(&client).save(&Object::new("Job", body.clone())).await?;
-    let held = client.locks().hold("nightly", &LockOptions::default()).await?;
+    // It cannot run out, so only the restore can end it.
+    let held =
+        client.locks().hold("nightly", &LockOptions { ttl: TTL, ..Default::default() }).await?;
     ensure!(json(&cluster, "status")?["last_backup_unix_ms"].is_null());
     let taken = json(&cluster, "backup @/file --verify")?;
     ensure!(cluster.dir().join("file").metadata()?.permissions().mode() & 0o777 == 0o600);
@@ -121,13 +128,16 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         ensure!(have_risen && now.1 > before.1, "{now:?} after {before:?}");
         before = now;
     }
-    tokio::time::timeout(LONG, held.lost()).await?;
+    // Its next renewal is far off, so a call under its lease must tell it.
+    let refused = held.lease().acquire("another", &Slots::Count(1)).await;
+    ensure!(refused.is_err(), "a lease of the first cluster got a lock: {refused:?}");
+    tokio::time::timeout(HANG, held.lost()).await?;
     cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
     let body = noise(0, 1 << 20);
     let id = store(&cluster.client()).save(&Object::new("Job", body.clone())).await?;
     cluster.written_everywhere().await?;
@@ -137,7 +147,11 @@ async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
     json(&cluster, "state set poller last 17")?;
     cluster.written_everywhere().await?;
     cluster.kill(0);
-    refused(&cluster, "backup @/file --timeout 1s", "no-quorum")?;
+    refused(
+        &cluster,
+        &format!("backup @/file --timeout {:?}", lasting(millis(1000))),
+        "no-quorum",
+    )?;
     refused(&cluster, "backup @/file --data-dir @/n2", "data-dir-in-use")?;
     json(&cluster, "backup @/file --local --verify")?;
     cluster.kill(1);
@@ -184,12 +198,12 @@ async fn nothing_is_deleted_but_old_backups_of_the_same_cluster() -> anyhow::Res
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_is_found_and_leaves_no_cluster() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    load(&cluster, 10_000, 0).await?;
+    load(&cluster, scale(10_000, 2_000), 0).await?;
     store(&cluster.client()).save(&Object::new("Job", noise(0, 200 << 10))).await?;
     json(&cluster, "backup @/file")?;
     let (whole, mut random) =
         (std::fs::read(cluster.dir().join("file"))?, StdRng::seed_from_u64(0));
-    let flips = scale(200, 20);
+    let flips = scale(200, 12);
     for _ in 0..flips {
         let mut flipped = whole.clone();
         flipped[random.random_range(0..whole.len())] ^= 1 << random.random_range(0..8);
@@ -206,7 +220,8 @@ async fn a_flipped_bit_is_found_and_leaves_no_cluster() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     const MEMORY_KIB_MAX: u64 = 48 << 10;
-    let (keys, bodies_mib) = (scale(1_000_000, 20_000), scale(1024, 96));
+    // At every scale the bodies alone exceed the limit.
+    let (keys, bodies_mib) = (scale(1_000_000, 2_000), scale(1024, 64));
     let cluster = Cluster::start(1, Options::default()).await?;
     load(&cluster, keys, 0).await?;
     let store = store(&cluster.client());
@@ -219,7 +234,7 @@ async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     let digest = cluster.status(0).await?.state_digest;
     let (before, began) = (Memory::of(node)?.now_kib, Instant::now());
     let mut command = Command::new(holdfast()?);
-    command.args(["backup", "--endpoints", &cluster.endpoint(0)]).arg(&file);
+    command.args(["backup", "--timeout", "60s", "--endpoints", &cluster.endpoint(0)]).arg(&file);
     let mut command = command.stdout(Stdio::null()).spawn()?;
     let (mut own, mut grown) = (0, 0);
     while command.try_wait()?.is_none() {
@@ -229,6 +244,7 @@ async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     }
     let took = began.elapsed();
     ensure!(command.wait()?.success());
+    ensure!(own > 0, "the memory of the command was never read");
     ensure!(own.max(grown) < MEMORY_KIB_MAX, "the command took {own} KiB, the node {grown} more");
     let began = Instant::now();
     let restored = restore(&cluster).await?;

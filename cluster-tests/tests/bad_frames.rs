@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_cluster_tests::{Cluster, scale};
+use holdfast_cluster_tests::{Cluster, bound, scale};
 use holdfast_proto::peer::peer_client::PeerClient;
 use holdfast_proto::{peer, v1};
 use tonic::transport::Channel;
@@ -157,7 +157,9 @@ fn ports(cluster: &Cluster) -> Vec<String> {
 }
 
 fn garbage() -> Vec<(&'static str, Vec<u8>)> {
-    let random: Vec<u8> = (0..4096).map(|_| rand::random()).collect();
+    // The same in every run: one random frame header in a thousand is valid, and the node waits for its rest.
+    let mut random = vec![0; 4096];
+    blake3::Hasher::new().finalize_xof().fill(&mut random);
     let after_preface = [PREFACE, &random].concat();
     // A frame that announces 16 MiB, above what any HTTP/2 server allows unasked.
     let huge = [PREFACE, b"\xff\xff\xff\x00\x00\x00\x00\x00\x01", &random].concat();
@@ -174,7 +176,7 @@ fn garbage() -> Vec<(&'static str, Vec<u8>)> {
 /// Whether the other end closes the connection after these bytes, whatever it says before.
 fn is_closed(port: &str, bytes: &[u8]) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(port)?;
-    stream.set_read_timeout(Some(CLOSED_WITHIN))?;
+    stream.set_read_timeout(Some(bound(CLOSED_WITHIN)))?;
     if let Err(error) = stream.write_all(bytes) {
         return is_end(error.kind()).then_some(()).with_context(|| error.to_string());
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Applied, Error};
-use holdfast_cluster_tests::Cluster;
+use holdfast_cluster_tests::{Cluster, Options, bound};
 use holdfast_proto::v1;
 use tonic::{Code, Status};
 
@@ -79,11 +79,11 @@ async fn values_are_at_most_1_mib() -> anyhow::Result<()> {
 /// What is larger than a message may be never gets to where values are checked.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_library_refuses_what_no_node_would_take() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(1, Options::default()).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("large", "test").await?;
     for size in [MIB + 1, 5 * MIB, 64 * MIB] {
-        let within = tokio::time::timeout(Duration::from_secs(5), async {
+        let within = tokio::time::timeout(bound(Duration::from_secs(5)), async {
             state.set(object, "key", vec![b'7'; size]).await
         });
         let error = within.await.with_context(|| format!("{size} bytes: no answer"))?;
@@ -97,7 +97,7 @@ async fn the_library_refuses_what_no_node_would_take() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_large_values_can_be_read_at_once() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(1, Options::default()).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("large", "test").await?;
     let names: Vec<String> = (0..12).map(|i| format!("key-{i}")).collect();
@@ -208,8 +208,8 @@ async fn sessions_are_named_numbered_and_alive() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A session that has been idle for too long is gone, and what is sent in it changes nothing; the
-/// library says so too, and goes on in a new one only when it is asked to.
+/// A session that has been idle for too long is gone, and what is sent in it changes nothing. The
+/// library had no write in doubt, so it goes on in a new session.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_session_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -243,6 +243,7 @@ async fn an_expired_session_is_refused() -> anyhow::Result<()> {
         ensure!(raw.revision().await? == before, "a refused call changed something");
         ensure!(raw.get(object, "key").await?.value == b"1", "the value has changed");
     }
+    client.state().set(object, "library", "2").await.context("a write after an idle time")?;
     cluster.finish().await
 }
 
@@ -253,7 +254,7 @@ async fn a_fence_that_has_moved_on_is_refused() -> anyhow::Result<()> {
         let object = raw.object("fences", "test").await?;
         let source = raw.source("fenced").await?;
         let (first, second) =
-            (raw.lease("first", 60_000).await?, raw.lease("second", 60_000).await?);
+            (raw.lease("first", 600_000).await?, raw.lease("second", 600_000).await?);
         let old = raw.claim(source, first).await?;
         let fence = |token| Some(v1::Fence { changesource_id: source, token, lock: String::new() });
         raw.set_fenced(object, "key", b"first", fence(old)).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, Ended, ports, serve_until_end};
+use holdfast_cluster_tests::{Cluster, Ended, bound, ports, serve_until_end, skip};
 
 /// No start may take so long to be refused.
 const REFUSED_WITHIN: Duration = Duration::from_secs(10);
@@ -27,13 +27,13 @@ fn a_config_file_with_a_typo_is_refused() -> anyhow::Result<()> {
     for (text, names) in cases {
         std::fs::write(&file, text)?;
         let args = ["serve", "--form", "--config", path(&file), "--data-dir", path(&data)];
-        let ended = serve_until_end(&args, &[], REFUSED_WITHIN)?;
+        let ended = serve_until_end(&args, &[], bound(REFUSED_WITHIN))?;
         refused(&ended, "bad-config", 2, names)?;
         ensure!(!data.exists(), "{text:?}: the data directory was made");
     }
     let missing = dir.path().join("missing.toml");
     let args = ["serve", "--form", "--config", path(&missing), "--data-dir", path(&data)];
-    let ended = serve_until_end(&args, &[], REFUSED_WITHIN)?;
+    let ended = serve_until_end(&args, &[], bound(REFUSED_WITHIN))?;
     refused(&ended, "bad-config", 2, &["missing.toml"])
 }
 
@@ -42,25 +42,25 @@ fn bad_flags_are_refused() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let common = ["serve", "--data-dir", path(&data)];
+    let ports = ports::reserve(3)?;
+    let [client, peer, nobody] = [0, 1, 2].map(|nth| ports[nth].address());
     let cases: [(&[&str], i32); 5] = [
         (&["--form", "--heartbeat-ms", "x"], 2),
         (&["--form", "--client-addr", "nowhere"], 2),
-        (&["--form", "--join", "127.0.0.1:1"], 2),
+        (&["--form", "--join", &nobody], 2),
         (&["--form", "--heartbeat-ms", "100", "--election-min-ms", "150"], 2),
         (&["--form", "--snapshot-every-entries", "0"], 2),
     ];
     for (more, exit) in cases {
         let args = [&common[..], more].concat();
-        let ended = serve_until_end(&args, &[], REFUSED_WITHIN)?;
+        let ended = serve_until_end(&args, &[], bound(REFUSED_WITHIN))?;
         ensure!(ended.code == Some(exit), "{more:?}: exit {:?}: {}", ended.code, ended.stderr);
         ensure!(ended.stderr.contains("error"), "{more:?}: {}", ended.stderr);
         ensure!(!data.exists(), "{more:?}: the data directory was made");
     }
     // A first start that does not say where it belongs.
-    let ports = ports::reserve(2)?;
-    let (client, peer) = (ports[0].address(), ports[1].address());
     let args = [&common[..], &["--client-addr", &client, "--peer-addr", &peer]].concat();
-    let ended = serve_until_end(&args, &[], REFUSED_WITHIN)?;
+    let ended = serve_until_end(&args, &[], bound(REFUSED_WITHIN))?;
     refused(&ended, "no-cluster-here", 2, &["holdfast form", "--join"])
 }
 
@@ -68,14 +68,15 @@ fn bad_flags_are_refused() -> anyhow::Result<()> {
 async fn ports_in_use_are_named() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let data = cluster.dir().join("another");
-    let free = ports::reserve(1)?[0].address();
+    let reserved = ports::reserve(1)?;
+    let free = reserved[0].address();
     let (taken, taken_peer) = (cluster.endpoint(1), cluster.peer_endpoint(2));
     for (client, peer, named) in
         [(&taken, &free, &taken), (&free, &taken_peer, &taken_peer), (&free, &free, &free)]
     {
         let args = ["serve", "--form", "--data-dir", path(&data)];
         let args = [&args[..], &["--client-addr", client, "--peer-addr", peer]].concat();
-        let ended = serve_until_end(&args, &[], REFUSED_WITHIN)?;
+        let ended = serve_until_end(&args, &[], bound(REFUSED_WITHIN))?;
         refused(&ended, "port-in-use", 9, &[named, "--client-addr"])?;
     }
     cluster.written_everywhere().await?;
@@ -101,8 +102,7 @@ fn an_unwritable_data_directory_is_named() -> anyhow::Result<()> {
 fn a_read_only_file_system_is_named() -> anyhow::Result<()> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     if let Some(why) = loopfs::unavailable(base) {
-        println!("SKIPPED the read-only file system: {why}");
-        return Ok(());
+        return skip(&why);
     }
     let mut disk = LoopFs::create(base, 64 << 20)?;
     let data = disk.path().join("data");
@@ -129,7 +129,7 @@ fn form(data: &Path) -> anyhow::Result<Ended> {
     let (client, peer) = (ports[0].address(), ports[1].address());
     let args = ["serve", "--form", "--data-dir", path(data)];
     let args = [&args[..], &["--client-addr", &client, "--peer-addr", &peer]].concat();
-    serve_until_end(&args, &[], REFUSED_WITHIN)
+    serve_until_end(&args, &[], bound(REFUSED_WITHIN))
 }
 
 fn path(path: &Path) -> &str {

@@ -1,14 +1,19 @@
 //! A leader stays the leader while something else takes all processors.
+//!
+//! A timed run shows this for the production timeouts. Other runs share the machine and have long timeouts: they
+//! show that nothing else moves the lead under load, and that every write counts once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, is_full, report, scale};
+use holdfast_cluster_tests::{Cluster, report, scale, timed};
 use tokio::time::Instant;
 
 const WRITERS: usize = 64;
+/// Writes of each writer at least.
+const WRITES_MIN: u64 = 5;
 /// More than any cache holds: a compiler waits for memory, too.
 const WORK_BYTES: usize = 64 << 20;
 
@@ -19,7 +24,8 @@ async fn busy_processors_elect_nobody() -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let term = cluster.status(leader).await?.header.term;
     let object = cluster.client().state().get_object_id("busy", "Test").await?;
-    let until = Instant::now() + Duration::from_secs(scale(600, 10));
+    let began = Instant::now();
+    let until = began + Duration::from_secs(timed(scale(600, 10), 0));
 
     let is_over = Arc::new(AtomicBool::new(false));
     let compilers: Vec<_> = (0..std::thread::available_parallelism()?.get())
@@ -38,27 +44,29 @@ async fn busy_processors_elect_nobody() -> anyhow::Result<()> {
         let state = cluster.client().state();
         tokio::spawn(async move {
             let (key, mut count) = (format!("writer-{writer}"), 0_u64);
-            while Instant::now() < until {
-                state.set(object, &key, count.to_string()).await?;
+            while count < WRITES_MIN || Instant::now() < until {
+                state.add(object, &key, 1).await?;
                 count += 1;
             }
+            let sum = state.get(object, &key).await?.context("it was written")?.bytes;
+            ensure!(sum == count.to_string().into_bytes(), "{key} is {sum:?} after {count} writes");
             anyhow::Ok(count)
         })
     });
-    let mut writes = 0;
-    for writer in futures::future::join_all(writers).await {
-        writes += writer?.context("a write failed")?;
-    }
+    let writers = futures::future::join_all(writers).await;
     is_over.store(true, Ordering::Relaxed);
     for compiler in compilers {
         compiler.join().expect("it only counts");
     }
+    let mut writes = 0;
+    for writer in writers {
+        writes += writer?.context("a write failed")?;
+    }
     let elections = cluster.status(cluster.leader().await?).await?.header.term - term;
     report(
         &format!("{WRITERS} writers beside other work on all processors"),
-        format!("{elections} elections during {writes} writes in {} s", scale(600, 10)),
+        format!("{elections} elections during {writes} writes in {} s", began.elapsed().as_secs()),
     );
-    // What else runs on a shared machine is not ours to judge.
-    ensure!(elections == 0 || !is_full(), "{elections} elections");
+    ensure!(elections == 0, "{elections} elections");
     Arc::into_inner(cluster).context("all writers have ended")?.finish().await
 }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::StreamExt as _;
 use holdfast_client::{Client, Role};
-use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, report};
+use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, is_timed, report, scale};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-const SNAPSHOT_EVERY: u64 = 400;
-const LOG_KEEP: u64 = 100;
 /// Far longer than a write may wait while another node catches up, and far shorter than an election
 /// that fails.
 const WRITE_MAX: Duration = Duration::from_secs(1);
+/// Between two writes that are not timed: it leaves the processors to other tests.
+const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
 // N3
 #[tokio::test(flavor = "multi_thread")]
@@ -47,10 +47,10 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     let client = cluster.client();
     cluster
         .wait("the log is purged beyond what the node has", || async {
-            write_entries(&client, "many", 200).await.ok()?;
+            write_entries(&client, "many", scale(200, 25)).await.ok()?;
             let leader = cluster.leader_now().await?;
             let status = cluster.status(leader).await.ok()?;
-            (status.purged_index > had + LOG_KEEP).then_some(())
+            (status.purged_index > had + log_keep()).then_some(())
         })
         .await?;
     let started = Instant::now();
@@ -82,7 +82,7 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     let writer = Writer::start(&cluster).await?;
     cluster
         .wait("the log does not go back to its beginning", || async {
-            write_entries(&client, "many", 200).await.ok()?;
+            write_entries(&client, "many", scale(200, 25)).await.ok()?;
             let leader = cluster.leader_now().await?;
             (cluster.status(leader).await.ok()?.purged_index > 0).then_some(())
         })
@@ -91,8 +91,8 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     let joined = cluster.join()?;
     cluster.settled().await?;
     let took = started.elapsed();
+    cluster.snapshots_installed(joined).await.context("it began without a snapshot")?;
     let status = cluster.status(joined).await?;
-    ensure!(status.snapshots_installed >= 1, "it began without a snapshot: {status:?}");
     ensure!(status.role != Role::Learner, "{status:?}");
     report("a fourth node joins: start to voter", format!("{:.2} s", took.as_secs_f64()));
     writer.stop("a fourth node joined").await?;
@@ -112,12 +112,17 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
+/// Entries that a node keeps behind a snapshot.
+fn log_keep() -> u64 {
+    scale(100, 25)
+}
+
 async fn small_logs() -> anyhow::Result<Cluster> {
     let args = [
         "--snapshot-every-entries".to_owned(),
-        SNAPSHOT_EVERY.to_string(),
+        (4 * log_keep()).to_string(),
         "--log-keep-entries".to_owned(),
-        LOG_KEEP.to_string(),
+        log_keep().to_string(),
     ];
     Cluster::start(3, Options { args: args.to_vec(), ..Options::default() }).await
 }
@@ -153,14 +158,17 @@ impl Writer {
         let (stop, stopped) = watch::channel(false);
         let task = tokio::spawn(async move {
             let mut took = Vec::new();
-            for number in 0_u64.. {
-                if *stopped.borrow() {
-                    break;
-                }
+            while took.is_empty() || !*stopped.borrow() {
                 let began = Instant::now();
-                state.set(object, "counter", number.to_string()).await?;
+                state.add(object, "counter", 1).await?;
                 took.push(began.elapsed());
+                if !is_timed() {
+                    tokio::time::sleep(WRITE_PAUSE).await;
+                }
             }
+            let sum = state.get(object, "counter").await?.context("it was written")?.bytes;
+            let (sum, count) = (String::from_utf8(sum)?, took.len());
+            ensure!(sum == count.to_string(), "{sum} of {count} acknowledged writes are there");
             Ok(took)
         });
         Ok(Writer { stop, task })

@@ -8,12 +8,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{Awaited, Client, Instance, OpenedLease};
 use holdfast_cluster_tests::{
-    Cluster, Ended, NodeProcess, bound, holdfast, millis, ports, serve_until_end, wait_for,
+    Cluster, Ended, HANG, NodeProcess, Options, PATIENCE, bound, holdfast, lasting, millis, ports,
+    serve_until_end, wait_for,
 };
 use serde_json::Value;
 
-/// Ends a test that hangs.
-const LONG: Duration = Duration::from_secs(60);
 /// Outlives every test.
 const TTL: Duration = Duration::from_secs(3600);
 
@@ -29,7 +28,8 @@ impl Typed {
 
     fn run(&self, line: &str) -> anyhow::Result<Ended> {
         let args: Vec<&str> = line.split(' ').collect();
-        serve_until_end(&args, &[("HOLDFAST_ENDPOINTS", &self.endpoints)], LONG)
+        let env = [("HOLDFAST_ENDPOINTS", &*self.endpoints), PATIENCE];
+        serve_until_end(&args, &env, HANG)
     }
 
     /// What it prints, if it exits with this.
@@ -43,7 +43,7 @@ impl Typed {
     fn fed(&self, line: &str, input: &[u8], code: i32) -> anyhow::Result<String> {
         let mut command = Command::new(holdfast()?);
         command.args(line.split(' ')).env("HOLDFAST_ENDPOINTS", &self.endpoints);
-        command.env("NO_COLOR", "1").stdin(Stdio::piped());
+        command.envs([PATIENCE]).env("NO_COLOR", "1").stdin(Stdio::piped());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         child.stdin.take().context("it is piped")?.write_all(input)?;
         let output = child.wait_with_output()?;
@@ -61,18 +61,19 @@ async fn what_people_type_is_taken_or_named() -> anyhow::Result<()> {
 
     // Options before the command, as other programs take them, and lists with blanks.
     for line in [
-        format!("--endpoints {endpoint} --timeout 5s -o json state list"),
-        format!("state --endpoints {endpoint} list -o json --timeout 5s"),
+        format!("--endpoints {endpoint} --timeout 50s -o json state list"),
+        format!("state --endpoints {endpoint} list -o json --timeout 50s"),
         format!("state list --endpoints {endpoint},{endpoint} -o json"),
     ] {
         let objects: Value = serde_json::from_str(&typed.prints(&line, 0)?)?;
         ensure!(objects["schema"] == "holdfast.objects/v1", "{line}: {objects}");
     }
     let two = format!("{endpoint} {endpoint}");
-    let listed = serve_until_end(&["state", "list", "--endpoints", &two], &[], LONG)?;
+    let listed = serve_until_end(&["state", "list", "--endpoints", &two], &[], HANG)?;
     ensure!(listed.code == Some(0), "{listed:?}");
-    let refused = typed.prints("status --endpoints ::1:7480", 2)?;
-    ensure!(refused.contains("write [::1]:7480"), "{refused}");
+    let (_, port) = endpoint.rsplit_once(':').context("a port")?;
+    let refused = typed.prints(&format!("status --endpoints ::1:{port}"), 2)?;
+    ensure!(refused.contains(&format!("write [::1]:{port}")), "{refused}");
 
     // Two names that are numbers only to a parser were one key.
     let refused = typed.prints("stm put 12e4567 1", 2)?;
@@ -111,15 +112,34 @@ async fn what_people_type_is_taken_or_named() -> anyhow::Result<()> {
 }
 
 #[test]
+fn the_version_names_the_commit_if_the_build_knows_it() -> anyhow::Result<()> {
+    let text = serve_until_end(&["version"], &[], HANG)?;
+    let json = serve_until_end(&["version", "-o", "json"], &[], HANG)?;
+    ensure!(text.code == Some(0) && json.code == Some(0), "{text:?} {json:?}");
+    let (json, version): (Value, _) =
+        (serde_json::from_str(&json.stdout)?, env!("CARGO_PKG_VERSION"));
+    ensure!(json["version"] == version, "{json}");
+    let expected = match &json["commit"] {
+        Value::Null => format!("holdfast {version}\n"),
+        Value::String(commit) if !commit.is_empty() => {
+            format!("holdfast {version} (commit {commit})\n")
+        }
+        other => bail!("{other} is not a commit"),
+    };
+    ensure!(text.stdout == expected, "{:?}, not {expected:?}", text.stdout);
+    Ok(())
+}
+
+#[test]
 fn nobody_waits_long_where_nothing_listens() -> anyhow::Result<()> {
     let ports = ports::reserve(1)?;
     let endpoint = ports[0].address();
     let get = ["state", "get", "a", "b", "--endpoints", &endpoint];
-    let ended = serve_until_end(&get, &[], LONG)?;
+    let ended = serve_until_end(&get, &[], HANG)?;
     ensure!(ended.code == Some(3) && ended.stderr.contains("refused"), "{ended:?}");
     ensure!(ended.took < bound(millis(1_500)), "{ended:?}");
     // Who says how long to try is believed: the node may be about to start.
-    let patient = serve_until_end(&[&get[..], &["--timeout", "2s"]].concat(), &[], LONG)?;
+    let patient = serve_until_end(&[&get[..], &["--timeout", "2s"]].concat(), &[], HANG)?;
     ensure!(patient.code == Some(3) && patient.took >= Duration::from_secs(2), "{patient:?}");
     Ok(())
 }
@@ -142,7 +162,7 @@ async fn joining_at_the_wrong_place_is_explained() -> anyhow::Result<()> {
         let log = cluster.dir().join(cause);
         let mut node = NodeProcess::new(args, Vec::new(), &log)?;
         node.start()?;
-        wait_for(cause, LONG, || async {
+        wait_for(cause, HANG, || async {
             let said = std::fs::read_to_string(&log).ok()?;
             said.contains(&format!("waiting to join a cluster: {place}: {cause}")).then_some(())
         })
@@ -154,16 +174,14 @@ async fn joining_at_the_wrong_place_is_explained() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_read_works_without_a_quorum_if_it_is_told_to() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
     let typed = Typed::at(&cluster);
     typed.prints("state set demo greeting 1", 0)?;
     typed.prints("stm put greeting 1", 0)?;
     typed.prints("changesource claim git-main --as master-a", 0)?;
     let id = typed.fed("object save -", b"body", 0)?;
     cluster.written_everywhere().await?;
-    let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
-    cluster.kill(leader);
-    cluster.kill(follower);
+    let away = cluster.leave_alone(cluster.follower().await?).await?;
     for (line, found) in [
         ("state get demo greeting", "1"),
         ("state list", "cli/demo"),
@@ -183,10 +201,9 @@ async fn every_read_works_without_a_quorum_if_it_is_told_to() -> anyhow::Result<
         let said = typed.prints(&format!("{line} --local"), 0)?;
         ensure!(said.contains(found), "{line}: {said}");
     }
-    let quorum = typed.prints("state list --timeout 500ms", 4)?;
+    let quorum = typed.prints(&format!("state list --timeout {:?}", lasting(millis(500))), 4)?;
     ensure!(quorum.contains("error[no-quorum]"), "{quorum}");
-    cluster.start_node(leader)?;
-    cluster.start_node(follower)?;
+    away.into_iter().try_for_each(|index| cluster.start_node(index))?;
     cluster.finish().await
 }
 
@@ -196,21 +213,32 @@ async fn an_idle_master_is_shown_with_its_reason() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;
     let typed = Typed::at(&cluster);
     cluster.client().with_namespace("ci").masters().find_id("ci-2").await?;
-    let healthy = typed.prints("status --namespace ci", 0)?;
+    // `status` leaves out what no node tells it within 100 ms.
+    let idle_in = async |namespace: &str| {
+        let line = format!("status --namespace {namespace} -o json");
+        let told = async || {
+            let json: Value = serde_json::from_str(&typed.prints(&line, 0).ok()?).ok()?;
+            json["masters_idle"].as_object().cloned()
+        };
+        cluster.wait("status has asked about idle masters", told).await
+    };
+    ensure!(idle_in("ci").await?.is_empty(), "no master is idle yet");
+    let healthy = typed.run("status --namespace ci")?.stdout;
     ensure!(!healthy.contains("idle"), "{healthy}");
     let master = "holdfast.buildbot.Master/ci-2";
     typed.prints(&format!("state set {master} idle \"hung\" --namespace ci"), 0)?;
-    for (line, told) in [
-        ("status", "master ci-2 is idle: hung"),
-        ("master list", "hung"),
-        ("master show ci-2", "idle: hung"),
-    ] {
+    for (line, told) in [("master list", "hung"), ("master show ci-2", "idle: hung")] {
         let said = typed.prints(&format!("{line} --namespace ci"), 0)?;
         ensure!(said.contains(told), "{line}: {said}");
     }
-    let json: Value = serde_json::from_str(&typed.prints("status --namespace ci -o json", 0)?)?;
-    ensure!(json["masters_idle"]["ci-2"] == "hung", "{json}");
-    ensure!(!typed.prints("status", 0)?.contains("hung"), "it is in another namespace");
+    let is_shown = async || {
+        let said = typed.prints("status --namespace ci", 0).ok()?;
+        said.contains("master ci-2 is idle: hung").then_some(())
+    };
+    cluster.wait("status shows the reason", is_shown).await?;
+    let idle = idle_in("ci").await?;
+    ensure!(idle.get("ci-2").is_some_and(|reason| reason == "hung"), "{idle:?}");
+    ensure!(idle_in("default").await?.is_empty(), "it is in another namespace");
     cluster.finish().await
 }
 

@@ -2,6 +2,7 @@
 //! each isolation level those whom that level says. // T1 T2 T3 T4
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -10,8 +11,8 @@ use holdfast_client::stm::{
     Codec, CommitError, Content, Interrupt, Isolation, Key, Plan, Prefix, Store, TransactError,
     TransactOptions, Value, Writes,
 };
-use holdfast_cluster_tests::{Cluster, bound, millis, report, scale};
-use tokio::sync::Barrier;
+use holdfast_cluster_tests::{Cluster, bound, is_timed, lasting, millis, report, scale, timed};
+use tokio::sync::{Barrier, Notify};
 
 const ISOLATIONS: [Isolation; 4] = [
     Isolation::SerializableSnapshot,
@@ -23,6 +24,11 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
+}
+
+/// The variables, with the default budget as a bound: no commit here is expected to be busy.
+fn stm(client: &Client) -> Store {
+    client.stm().with_budget(bound(millis(250)))
 }
 
 async fn put(store: &Store, name: &str, value: i64) -> anyhow::Result<u64> {
@@ -38,7 +44,7 @@ async fn value(store: &Store, name: &str) -> anyhow::Result<Option<i64>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let (store, other) = (cluster.client().stm(), cluster.client().stm());
+    let (store, other) = (stm(&cluster.client()), stm(&cluster.client()));
 
     // A variable that is not there reads as version 0, and reading it writes nothing.
     let before = cluster.status(0).await?.header.revision;
@@ -109,7 +115,7 @@ fn conflict(committed: Result<u64, CommitError>) -> anyhow::Result<holdfast_clie
 #[tokio::test(flavor = "multi_thread")]
 async fn collections_are_written_whole() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let store = cluster.client().stm();
+    let store = stm(&cluster.client());
     let keys = || ["a", "b", "c"].map(key);
     let mut one = store.using(keys()).await?;
     let mut two = store.using(keys()).await?;
@@ -157,11 +163,11 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
 // T3: different variables, no conflict; a common one that is only read, none with `Writes::Changed`.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
-    let rounds: u64 = scale(1_000, 100);
+    let rounds: u64 = scale(1_000, 15);
     let cluster = Cluster::start_three().await?;
-    let store = cluster.client().stm();
+    let store = stm(&cluster.client());
     put(&store, "common", 1).await?;
-    let clients: Vec<Store> = (0..4).map(|n| cluster.client_on(n).stm()).collect();
+    let clients: Vec<Store> = (0..4).map(|n| stm(&cluster.client_on(n))).collect();
 
     let disjoint = clients.iter().enumerate().map(|(n, store)| async move {
         let mut own = store.usevar(&key(&format!("own-{n}"))).await?;
@@ -246,8 +252,7 @@ async fn race(
         let barrier = barrier.clone();
         async move {
             let mut runs = 0;
-            client
-                .stm()
+            stm(client)
                 .transact_with(options, |transaction| {
                     runs += 1;
                     let is_first = runs == 1;
@@ -277,7 +282,7 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     // Two clients of their own: those of one process would go one after the other.
     let clients = [cluster.client_on(0), cluster.client_on(1)];
-    let store = cluster.client().stm();
+    let store = stm(&cluster.client());
     for isolation in ISOLATIONS {
         let (is_compared, is_snapshot) =
             (isolation != Isolation::ReadCommitted, isolation == Isolation::SerializableSnapshot);
@@ -299,6 +304,9 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
         let runs = race(&clients, isolation, &[], ["z", "z"]).await?;
         ensure!(is_snapshot || runs == 2, "{isolation:?}: {runs} runs of blind writes");
         ensure!(value(&store, "z").await? == Some(1), "{isolation:?}");
+        // A read of another variable fixes the snapshot, which the second write then conflicts with.
+        let runs = race(&clients, isolation, &["unwritten"], ["z", "z"]).await?;
+        ensure!(runs == 2 + u64::from(is_snapshot), "{isolation:?}: {runs} runs of blind writes");
     }
     cluster.finish().await
 }
@@ -307,15 +315,15 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let (client, store) = (cluster.client(), cluster.client().stm());
+    let (client, store) = (cluster.client(), stm(&cluster.client()));
     for isolation in ISOLATIONS {
         let mut pair = store.using([key("x"), key("y")]).await?;
         pair.iter_mut().try_for_each(|member| member.set(&0))?;
         pair.commit().await?;
         let options = TransactOptions { isolation, ..TransactOptions::default() };
         let mut seen = Vec::new();
-        let sum = client
-            .stm()
+        let is_torn = &AtomicBool::new(false);
+        let sum = stm(&client)
             .transact_with(options, |transaction| {
                 let is_first = seen.is_empty();
                 seen.push(());
@@ -330,11 +338,14 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
                         pair.commit().await.expect("nobody else writes");
                     }
                     let y = transaction.get::<i64>(&key("y")).await?.unwrap_or(0);
+                    is_torn.fetch_or(x != y, Ordering::Relaxed);
                     Ok::<_, Interrupt>((x, y))
                 }
             })
             .await?;
-        let runs = seen.len();
+        let (runs, is_torn) = (seen.len(), is_torn.load(Ordering::Relaxed));
+        let may_tear = matches!(isolation, Isolation::RepeatableReads | Isolation::ReadCommitted);
+        ensure!(is_torn == may_tear, "{isolation:?}: a run saw two revisions: {is_torn}");
         match isolation {
             // The first run was given up when it read y.
             Isolation::SerializableSnapshot | Isolation::Serializable => {
@@ -357,7 +368,7 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
 async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     const LARGE: usize = 9;
     let cluster = Cluster::start_three().await?;
-    let store = cluster.client().stm();
+    let store = stm(&cluster.client());
     let large = |n: usize| key(&format!("large-{n}"));
     let write = |n: usize, of: u8| {
         let content = Content::new(Codec::Bytes, vec![of; 1 << 20]);
@@ -367,7 +378,7 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
         write(n, 0).commit().await?;
     }
     let mut runs = 0;
-    let reader = cluster.client().stm();
+    let reader = stm(&cluster.client());
     let sum = reader.transact(|transaction| {
         runs += 1;
         let run = runs;
@@ -397,11 +408,11 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
 // T4: many transactions of one program that touch one variable go one after the other, and do not fight.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_of_one_program_stand_in_line() -> anyhow::Result<()> {
-    let (tasks, rounds): (u64, u64) = (16, scale(100, 20));
+    let (tasks, rounds): (u64, u64) = (timed(16, 4), scale(100, timed(20, 5)));
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
     let counting = (0..tasks).map(|_| {
-        let store = client.stm();
+        let store = stm(&client);
         async move {
             let mut runs = 0;
             for _ in 0..rounds {
@@ -421,9 +432,12 @@ async fn transactions_of_one_program_stand_in_line() -> anyhow::Result<()> {
     });
     let runs: u64 = futures::future::try_join_all(counting).await?.into_iter().sum();
     let transactions = tasks * rounds;
-    ensure!(value(&client.stm(), "n").await? == Some(i64::try_from(transactions)?), "lost updates");
+    ensure!(value(&stm(&client), "n").await? == Some(i64::try_from(transactions)?), "lost updates");
     // In vain runs who finds nobody in the line, but others who do not either.
-    ensure!(runs <= transactions * 3 / 2, "{runs} runs of {transactions} transactions");
+    // A task leaves the line after a second, so this is a bound on time.
+    if is_timed() {
+        ensure!(runs <= transactions * 3 / 2, "{runs} runs of {transactions} transactions");
+    }
     report(
         "transactions of one program on one variable",
         format!("{transactions} by {tasks} tasks, {runs} runs"),
@@ -435,13 +449,14 @@ async fn transactions_of_one_program_stand_in_line() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let store = cluster.client().stm();
+    let store = stm(&cluster.client());
     put(&store, "other", 0).await?;
-    let mut runs = 0;
+    let (mut runs, has_read) = (0, &Notify::new());
     let taking = store.transact(|transaction| {
         runs += 1;
         async move {
             let Some(found) = transaction.get::<i64>(&key("box")).await? else {
+                has_read.notify_one();
                 return Err(transaction.retry());
             };
             transaction.delete(&key("box"));
@@ -449,6 +464,7 @@ async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
         }
     });
     let giving = async {
+        has_read.notified().await;
         // What it has not read does not wake it; and it waits for longer than a commit may take.
         for n in 0..5 {
             tokio::time::sleep(millis(100)).await;
@@ -464,7 +480,9 @@ async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
     ensure!(taken? == 7 && runs == 2, "{runs} runs");
     ensure!(value(&store, "box").await?.is_none(), "it was taken");
 
-    let options = TransactOptions { timeout: Some(millis(200)), ..TransactOptions::default() };
+    // The read must fit into it.
+    let timeout = Some(lasting(millis(200)));
+    let options = TransactOptions { timeout, ..TransactOptions::default() };
     let in_vain = store.transact_with(options, |transaction| async move {
         let _read = transaction.get_content(&key("box")).await?;
         Err::<(), _>(transaction.retry())

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::future::join_all;
-use holdfast_cluster_tests::{Cluster, Options, bound, cpu_time, report, scale, wait_for};
+use holdfast_cluster_tests::{Cluster, HANG, Options, bound, cpu_time, report, timed, wait_for};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -24,6 +24,8 @@ const SILENT: usize = 1100;
 const OPENING_MAX: Duration = Duration::from_secs(10 + 2);
 /// Of one core, for a leader with silent connections: accepting in a loop takes a whole one.
 const SHARE_MAX: f64 = 0.05;
+/// The same for a node that is not optimised. Other load can only lower a share.
+const SHARE_UNOPTIMISED_MAX: f64 = 0.25;
 /// Large enough for a file.
 const LARGE_BYTES: usize = 200 << 10;
 /// The preface of HTTP/2 and an empty SETTINGS frame: RFC 9113, sections 3.4 and 6.5.
@@ -47,9 +49,30 @@ async fn greet(endpoint: &str) -> anyhow::Result<Option<TcpStream>> {
     let mut stream = TcpStream::connect(endpoint).await?;
     // Closed before this is sent, or after.
     let _ = stream.write_all(HELLO).await;
-    let answer = timeout(Duration::from_secs(10), stream.read(&mut [0; 9])).await;
+    let answer = timeout(HANG, stream.peek(&mut [0; 9])).await;
     let answered = matches!(answer.context("no answer, and not closed")?, Ok(1..));
     Ok(answered.then_some(stream))
+}
+
+/// Answers the pings on a greeted connection, so that the node keeps it: RFC 9113, section 6.7. Ends with it.
+async fn answer_pings(mut stream: TcpStream) -> std::io::Result<()> {
+    const PING: u8 = 6;
+    const ACK: u8 = 1;
+    loop {
+        let mut frame = vec![0; 9];
+        stream.read_exact(&mut frame).await?;
+        frame.resize(9 + u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize, 0);
+        stream.read_exact(&mut frame[9..]).await?;
+        if frame[3] == PING {
+            frame[4] = ACK;
+            stream.write_all(&frame).await?;
+        }
+    }
+}
+
+/// Waits until node `index` has logged this.
+async fn logged(cluster: &Cluster, index: usize, text: &str) -> anyhow::Result<()> {
+    cluster.wait(text, async || cluster.log(index).ok()?.contains(text).then_some(())).await
 }
 
 /// How much of one core a process takes, over two seconds.
@@ -73,14 +96,18 @@ async fn silent_connections_end_and_a_leader_goes_on_meanwhile() -> anyhow::Resu
     for _ in 0..SILENT {
         silent.push(TcpStream::connect(&endpoint).await?);
     }
+    logged(&cluster, leader, "client connections are open (the limit)").await?;
     let share = share_of_core(pid).await?;
     report("leader with 1,100 silent connections", format!("{:.1} % of one core", 100.0 * share));
-    ensure!(share < scale(SHARE_MAX, 2.0 * SHARE_MAX), "{:.1} % of one core", 100.0 * share);
+    ensure!(share < timed(SHARE_MAX, SHARE_UNOPTIMISED_MAX), "{:.1} % of one core", 100.0 * share);
     for number in 0..5_u8 {
         state.set(object, "small", number.to_string()).await?;
         state.set(object, "large", vec![b'0' + number; LARGE_BYTES]).await?;
     }
-    ensure!(opened.elapsed() < OPENING_MAX, "the writes came too late to meet the connections");
+    ensure!(
+        opened.elapsed() < bound(OPENING_MAX),
+        "the writes came too late to meet the connections"
+    );
 
     timeout(bound(OPENING_MAX), join_all(silent.into_iter().map(end)))
         .await
@@ -103,7 +130,7 @@ async fn a_connection_beyond_the_limit_is_closed() -> anyhow::Result<()> {
     let object = state.get_object_id("connections", "Test").await?;
     let mut open = Vec::new();
     while let Some(stream) = greet(&endpoint).await? {
-        open.push(stream);
+        open.push(tokio::spawn(answer_pings(stream)));
         ensure!(open.len() <= CLIENTS_MAX, "{} clients are connected", open.len());
     }
     // The harness and the client above have a few connections as well.
@@ -111,12 +138,13 @@ async fn a_connection_beyond_the_limit_is_closed() -> anyhow::Result<()> {
     ensure!(greet(&endpoint).await?.is_none(), "one more is closed too");
     state.set(object, "large", vec![b'1'; LARGE_BYTES]).await?;
 
-    drop(open.pop());
+    open.pop().context("there are some")?.abort();
     wait_for("there is room for one client", bound(Duration::from_secs(1)), || async {
         greet(&endpoint).await.ok().flatten()
     })
     .await?;
-    drop(open);
+    ensure!(open.iter().all(|task| !task.is_finished()), "another one was closed to make room");
+    open.iter().for_each(|task| task.abort());
     cluster.finish().await
 }
 
@@ -129,10 +157,11 @@ async fn without_a_free_descriptor_accepting_pauses() -> anyhow::Result<()> {
     let few = Rlimit { current: Some(8), maximum: Some(DESCRIPTORS) };
     let before = prlimit(process, Resource::Nofile, few)?;
     let greeting = tokio::spawn(async move { greet(&endpoint).await });
+    logged(&cluster, 0, "cannot accept client connections for now: ").await?;
     let share = share_of_core(pid).await?;
     report("node without a free descriptor", format!("{:.1} % of one core", 100.0 * share));
     prlimit(process, Resource::Nofile, before)?;
-    ensure!(share < scale(SHARE_MAX, 2.0 * SHARE_MAX), "{:.1} % of one core", 100.0 * share);
+    ensure!(share < timed(SHARE_MAX, SHARE_UNOPTIMISED_MAX), "{:.1} % of one core", 100.0 * share);
     ensure!(greeting.await??.is_some(), "it is let in once there is a descriptor");
     let told = cluster.log(0)?.matches("cannot accept client connections for now: ").count();
     ensure!(told == 1, "one line says so, not {told}");
@@ -142,8 +171,9 @@ async fn without_a_free_descriptor_accepting_pauses() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn half_a_greeting_does_not_keep_a_connection() -> anyhow::Result<()> {
     let cluster = start(1).await?;
-    for endpoint in [cluster.endpoint(0), cluster.peer_endpoint(0)] {
+    let on_port = async |endpoint: String| {
         let greeted = greet(&endpoint).await?.context("it is let in")?;
+        let greeted = tokio::spawn(answer_pings(greeted));
         let connect = |text: &'static [u8]| {
             let endpoint = &endpoint;
             async move {
@@ -164,9 +194,10 @@ async fn half_a_greeting_does_not_keep_a_connection() -> anyhow::Result<()> {
         let ended = async { tokio::join!(end(half_preface), end(half_header), dropping) };
         timeout(bound(OPENING_MAX), ended).await.context("half a greeting is enough to stay")?;
         report("half a greeting", format!("ended after {:.1} s", began.elapsed().as_secs_f64()));
-        // Who has said all of it is asked by pings, the first of which is not overdue yet.
-        let left = timeout(Duration::from_millis(100), end(greeted)).await;
+        let left = timeout(Duration::from_millis(100), greeted).await;
         ensure!(left.is_err(), "a client that speaks HTTP/2 is cut off");
-    }
+        Ok(())
+    };
+    tokio::try_join!(on_port(cluster.endpoint(0)), on_port(cluster.peer_endpoint(0)))?;
     cluster.finish().await
 }

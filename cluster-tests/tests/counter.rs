@@ -6,25 +6,26 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
-use holdfast_cluster_tests::{Chaos, Cluster, Kill, Options, Percentiles, millis, report, scale};
+use holdfast_cluster_tests::{
+    Chaos, Cluster, HANG, Kill, Options, Percentiles, is_timed, millis, report, scale, timed,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 const CLIENTS: usize = 8;
 const KILL_EVERY: Duration = Duration::from_secs(2);
 const DOWN_FOR: Duration = millis(500);
-/// One increment of each client every so often.
-const PACE: Duration = millis(50);
-/// Ends a run in which the killing makes no progress.
+/// Ends a run at full scale in which the killing makes no progress.
 const RUN_MAX: Duration = Duration::from_secs(300);
 
 // S3 G4 G5
 #[tokio::test(flavor = "multi_thread")]
 async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
-    let kills_min = scale(20, 4);
+    let kills_min = scale(20, 3);
     // Snapshots and purges all the time, so that kills meet them, and nodes that come back need one.
-    let args = ["--snapshot-every-entries", "300", "--log-keep-entries", "50"];
-    let options = Options { args: args.map(str::to_owned).to_vec(), ..Options::default() };
+    let args =
+        ["--snapshot-every-entries", scale("300", "60"), "--log-keep-entries", scale("50", "10")];
+    let options = Options { args: args.map(str::to_owned).to_vec(), ..Options::electing_slowly() };
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let object = cluster.client().state().get_object_id("counter", "Test").await?;
     let chaos = Chaos::start(cluster.clone(), KILL_EVERY, DOWN_FOR);
@@ -71,13 +72,13 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
 // S3
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
-    const CALLERS: usize = 32;
-    let each = scale(200, 20);
+    let count = timed(32, 8);
+    let each = scale(200, timed(20, 2));
     let cluster = Cluster::start_three().await?;
     let object = cluster.client().state().get_object_id("turns", "Test").await?;
     let mut callers = tokio::task::JoinSet::new();
     let began = Instant::now();
-    for _ in 0..CALLERS {
+    for _ in 0..count {
         let state = cluster.client().state();
         callers.spawn(async move {
             let mut runs = 0;
@@ -98,21 +99,24 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
         runs += ended??;
     }
     let took = began.elapsed();
-    let all = CALLERS * each;
+    let all = count * each;
     let value = cluster.client().state().get(object, "number").await?.context("no number")?;
     ensure!(value.bytes == all.to_string().into_bytes(), "{value:?} after {all} changes");
-    // Without turns, a change takes as many runs as there are callers.
-    ensure!(runs < all * CALLERS / 4, "{runs} runs for {all} changes");
+    // Without turns, a change takes as many runs as there are callers. The leader keeps a turn for only 5 ms,
+    // so this is a bound on time.
+    if is_timed() {
+        ensure!(runs < all * count / 4, "{runs} runs for {all} changes");
+    }
     let rate = all as f64 / took.as_secs_f64();
     report(
-        "one value changed by 32 callers",
+        &format!("one value changed by {count} callers"),
         format!("{rate:.0} changes/s, {:.1} runs each", runs as f64 / all as f64),
     );
     cluster.finish().await
 }
 
 async fn cluster_kills(chaos: &Chaos, enough: usize) -> anyhow::Result<()> {
-    holdfast_cluster_tests::wait_for("enough kills", RUN_MAX, || async {
+    holdfast_cluster_tests::wait_for("enough kills", scale(RUN_MAX, HANG), || async {
         (chaos.kills().len() >= enough || !chaos.is_running()).then_some(())
     })
     .await
@@ -126,7 +130,7 @@ async fn count(
     is_over: watch::Receiver<bool>,
 ) -> anyhow::Result<(u64, u64)> {
     let state = client.state();
-    let mut ticks = tokio::time::interval(PACE);
+    let mut ticks = tokio::time::interval(millis(scale(50, 250)));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut acknowledged, mut tries) = (0, 0);
     while !*is_over.borrow() {

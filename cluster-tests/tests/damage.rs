@@ -11,13 +11,16 @@ use anyhow::{Context as _, bail, ensure};
 use futures::StreamExt as _;
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
 use holdfast_client::{Client, ClientConfig};
-use holdfast_cluster_tests::{NodeProcess, bound, ports, report, scale, wait_for};
+use holdfast_cluster_tests::{HANG, NodeProcess, bound, ports, report, scale, wait_for};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::Signal;
 
+use crate::damaged_body::load_from;
+
 /// A start and its checks take a fraction of this.
 const START_MAX: Duration = Duration::from_secs(20);
+/// How long the library looks for another copy of a damaged body. There is no other node.
 const LOAD_MAX: Duration = Duration::from_secs(3);
 /// Nodes that are tried at the same time.
 const AT_ONCE: usize = 3;
@@ -51,7 +54,8 @@ impl Node {
         let args = args.chain(often).map(str::to_owned).collect();
         let mut process = NodeProcess::new(args, Vec::new(), &log)?;
         process.start()?;
-        let client = Client::connect(ClientConfig::new([endpoint]));
+        let client =
+            Client::connect(ClientConfig { call_timeout: HANG, ..ClientConfig::new([endpoint]) });
         Ok(Node { process, client, _ports: ports })
     }
 
@@ -60,11 +64,11 @@ impl Node {
         self.client.cluster().status(endpoint).await.is_ok_and(|status| status.ready)
     }
 
-    fn store(&self) -> ClusterStore {
-        let mut config = ClientConfig::new(self.client.endpoints());
-        // A damaged body is asked for elsewhere for so long, and there is no other node.
-        config.call_timeout = LOAD_MAX;
-        ClusterStore::new(config)
+    fn store(&self, call_timeout: Duration) -> ClusterStore {
+        ClusterStore::new(ClientConfig {
+            call_timeout,
+            ..ClientConfig::new(self.client.endpoints())
+        })
     }
 
     async fn fill(&self, random: &mut StdRng) -> anyhow::Result<Kept> {
@@ -79,7 +83,8 @@ impl Node {
         }
         for bytes in BODIES {
             let body: Vec<u8> = (0..bytes).map(|_| random.random()).collect();
-            bodies.push((self.store().save(&Object::new("Damaged", body.clone())).await?, body));
+            bodies
+                .push((self.store(HANG).save(&Object::new("Damaged", body.clone())).await?, body));
         }
         values.sort();
         Ok(Kept { object, values, bodies, revision })
@@ -93,7 +98,8 @@ impl Node {
         found.sort();
         ensure!(found == kept.values, "{} values of {}", found.len(), kept.values.len());
         for (id, body) in &kept.bodies {
-            match self.store().load(*id).await {
+            let is_served = load_from(&self.client.endpoints()[0], *id).await?.is_ok();
+            match self.store(if is_served { HANG } else { LOAD_MAX }).load(*id).await {
                 Ok(tree) => ensure!(tree.root().body == *body, "another body"),
                 // One damaged body is said to be so; all else can be used.
                 Err(error) => ensure!(error.to_string().contains("damaged"), "{error}"),
@@ -162,7 +168,8 @@ async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
     ensure!(copied.success(), "cp");
     let mut random = StdRng::seed_from_u64(seed);
     let files = files(&data)?;
-    let file = &files[random.random_range(0..files.len())];
+    // In turn, so that a few cases reach every file.
+    let file = &files[usize::try_from(seed)? % files.len()];
     let how = damage(&mut random, file)?;
     let what = format!("seed {seed}: {} {how}", file.strip_prefix(&data)?.display());
     // It came here as a copy.
@@ -191,15 +198,15 @@ async fn damaged_everywhere(is_killed: bool) -> anyhow::Result<()> {
     let temp = tempfile::tempdir()?;
     let image = temp.path().join("data");
     let mut node = Node::start(&image, "--form")?;
-    wait_for("it is ready", START_MAX, || async { node.is_ready().await.then_some(()) }).await?;
+    wait_for("it is ready", HANG, || async { node.is_ready().await.then_some(()) }).await?;
     let kept = node.fill(&mut StdRng::seed_from_u64(0)).await?;
     if is_killed {
         node.process.kill();
     } else {
         node.process.signal(Signal::TERM)?;
-        node.process.wait_end(START_MAX)?;
+        node.process.wait_end(HANG)?;
     }
-    let cases = scale(500, 40);
+    let cases = scale(500, 2 * files(&image)?.len() as u64);
     let outcomes = futures::stream::iter(0..cases).map(|seed| case(&image, &kept, seed));
     let outcomes: Vec<Result<bool, anyhow::Error>> =
         outcomes.buffer_unordered(AT_ONCE).collect().await;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_client::ClientConfig;
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
-use holdfast_cluster_tests::{Cluster, Options, bound, wait_for};
+use holdfast_cluster_tests::{Cluster, HANG, Options, bound, wait_for};
 use holdfast_proto::v1;
 use holdfast_proto::v1::objects_client::ObjectsClient;
 use tonic::transport::Channel;
@@ -24,7 +24,7 @@ fn store(cluster: &Cluster, first: usize) -> ClusterStore {
     let mut endpoints = cluster.endpoints();
     endpoints.rotate_left(first);
     let mut config = ClientConfig::new(endpoints);
-    config.call_timeout = Duration::from_secs(30);
+    config.call_timeout = HANG;
     ClusterStore::new(config)
 }
 
@@ -68,8 +68,8 @@ async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result
 }
 
 /// Loads an object from one node, as a program without a library does.
-async fn load_from(cluster: &Cluster, index: usize, id: Id) -> anyhow::Result<Result<(), Status>> {
-    let endpoint = format!("http://{}", cluster.endpoint(index));
+pub(crate) async fn load_from(endpoint: &str, id: Id) -> anyhow::Result<Result<(), Status>> {
+    let endpoint = format!("http://{endpoint}");
     let mut objects = ObjectsClient::new(Channel::from_shared(endpoint)?.connect().await?);
     let request = v1::LoadObjectsRequest { ids: vec![id.get()], ..Default::default() };
     let mut parts = objects.load_objects(request).await?.into_inner();
@@ -102,14 +102,15 @@ async fn a_damaged_body_is_refused_there_and_served_elsewhere() -> anyhow::Resul
     let path = damage(&cluster, hit, &body(1)).await?;
 
     for _ in 0..2 {
-        let status = load_from(&cluster, hit, damaged).await?.err().context("it was loaded")?;
+        let status =
+            load_from(&cluster.endpoint(hit), damaged).await?.err().context("it was loaded")?;
         ensure!(status.code() == Code::Unavailable, "{status:?}");
         let reason = status.get_details_error_info().context("details")?.reason;
         ensure!(reason == "COPY_DAMAGED", "{status:?}");
         for named in [damaged.to_string(), path.display().to_string()] {
             ensure!(status.message().contains(&named), "{named} is not named: {status:?}");
         }
-        load_from(&cluster, hit, whole).await??;
+        load_from(&cluster.endpoint(hit), whole).await??;
     }
     let alarm = alarm(&cluster, hit).await?;
     let help = format!("holdfast members remove n{}", hit + 1);
@@ -119,7 +120,8 @@ async fn a_damaged_body_is_refused_there_and_served_elsewhere() -> anyhow::Resul
     let loaded = store(&cluster, hit).load(damaged).await?;
     ensure!(loaded.root().body == body(1), "other bytes");
     std::fs::remove_file(&path)?;
-    let status = load_from(&cluster, hit, damaged).await?.err().context("it was loaded")?;
+    let status =
+        load_from(&cluster.endpoint(hit), damaged).await?.err().context("it was loaded")?;
     ensure!(status.message().contains("is missing"), "{status:?}");
     cluster.finish().await
 }
@@ -129,7 +131,7 @@ async fn a_damaged_body_does_not_travel_in_a_snapshot() -> anyhow::Result<()> {
     let args = ["--snapshot-every-entries", "60", "--log-keep-entries", "10"];
     let options = Options { args: args.map(str::to_owned).to_vec(), ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
-    let hit = cluster.leader().await?;
+    let hit = cluster.follower().await?;
     let id = store(&cluster, hit).save(&Object::new("Job", body(1))).await?;
     damage(&cluster, hit, &body(1)).await?;
     let client = cluster.client();
@@ -156,7 +158,7 @@ async fn a_damaged_body_does_not_travel_in_a_snapshot() -> anyhow::Result<()> {
     let heir = (0..3).find(|index| *index != hit).context("there are three")?;
     client.cluster().move_lead(Some(number(heir))).await?;
     cluster.settled().await.context("another leader has a whole copy to send")?;
-    load_from(&cluster, joined, id).await??;
+    load_from(&cluster.endpoint(joined), id).await??;
     ensure!(!files_of(&cluster, joined, &body(1))?.is_empty(), "it has other bytes");
     cluster.finish().await
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, Options, report, scale, wait_for};
+use holdfast_cluster_tests::{Cluster, HANG, Options, report, scale, skip, timed, wait_for};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -18,10 +18,8 @@ use crate::damage::{damage, files, names};
 
 const DISK_BYTES: u64 = 2 << 30;
 const VALUES: usize = 200;
-/// How long the damaged and the late node are by themselves at most: several elections.
+/// How long the damaged and the late node are by themselves at most: several elections. Slow elections need five times as long.
 const ALONE_MAX: Duration = Duration::from_secs(1);
-/// A start takes a fraction of this.
-const LED_MAX: Duration = Duration::from_secs(30);
 
 /// Three nodes on one disk, as they were when they ended.
 struct Bed {
@@ -56,11 +54,10 @@ async fn a_damaged_node_and_a_late_one_do_not_outvote_the_third_after_a_stop() -
 async fn damaged_everywhere(end: End) -> anyhow::Result<()> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     if let Some(why) = loopfs::unavailable(base) {
-        report("damage to one of three nodes", format!("SKIPPED: {why}"));
-        return Ok(());
+        return skip(&why);
     }
     let mut bed = Bed::make(base, end).await?;
-    let cases = scale(500, 8);
+    let cases = scale(500, timed(8, 2));
     let (mut refused, mut failed) = (0, Vec::new());
     for seed in 0..cases {
         match bed.case(seed).await {
@@ -87,7 +84,7 @@ impl Bed {
         let options = Options {
             args: often.map(str::to_owned).to_vec(),
             data_dirs: Some((1..=3).map(|id| disk.path().join(format!("n{id}"))).collect()),
-            ..Options::default()
+            ..Options::electing_slowly()
         };
         let cluster = Cluster::start(3, options).await?;
         let (late, client) = (cluster.follower().await?, cluster.client());
@@ -105,7 +102,7 @@ impl Bed {
         if let End::Stopped = end {
             for index in cluster.running() {
                 cluster.term(index)?;
-                ensure!(cluster.wait_end(index, LED_MAX).await?.success(), "an orderly stop");
+                ensure!(cluster.wait_end(index, HANG).await?.success(), "an orderly stop");
             }
         }
         cluster.kill_all();
@@ -140,14 +137,16 @@ impl Bed {
         let refused = AtomicBool::new(false);
         self.cluster.start_node(damaged)?;
         self.cluster.start_node(self.late)?;
-        let alone = wait_for("they lead", ALONE_MAX, || self.is_led(file, &refused)).await;
+        let alone =
+            wait_for("they lead", timed(ALONE_MAX, 5 * ALONE_MAX), || self.is_led(file, &refused))
+                .await;
         // Mostly they wait for the third.
         if let Ok(led) = alone {
             led?;
             self.compare().await.context("with the damaged and the late node alone")?;
         }
         self.cluster.start_node(third)?;
-        wait_for("there is a leader", LED_MAX, || self.is_led(file, &refused)).await??;
+        wait_for("there is a leader", HANG, || self.is_led(file, &refused)).await??;
         self.compare().await.context("with all that start")?;
         Ok(refused.into_inner())
     }

@@ -9,16 +9,14 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Created, ExclusiveError, ExclusiveOptions};
 use holdfast_cluster_tests::{
-    Cluster, CreatorProcess, Percentiles, bound, holdfast, millis, report, scale,
+    Cluster, CreatorProcess, HANG, Percentiles, bound, holdfast, lasting, millis, report, scale,
+    timed,
 };
 use tokio::time::Instant;
 
 use crate::raw::Raw;
 
-/// Callers of one value, the one in a process of its own included.
-const CALLERS: usize = 64;
 const TTL: Duration = millis(1000);
-const WAIT_MAX: Duration = Duration::from_secs(30);
 /// From the end of the killed creator's right to the next one's callback.
 const TAKEN_OVER_MAX: Duration = millis(350);
 
@@ -32,24 +30,25 @@ struct Effects {
 // S5 G4
 #[tokio::test(flavor = "multi_thread")]
 async fn callback_takes_effect_once_though_its_first_creator_dies() -> anyhow::Result<()> {
-    let rounds = scale(20, 3);
+    // The callers of one value include the one in a process of its own.
+    let (rounds, callers, ttl) = (scale(20, timed(3, 1)), timed(64, 16), lasting(TTL));
     let cluster = Cluster::start_three().await?;
     let object = cluster.client().state().get_object_id("exclusive", "Test").await?;
     let clients: Vec<Client> =
-        (1..CALLERS).map(|nth| cluster.client_on(nth % cluster.size())).collect();
+        (1..callers).map(|nth| cluster.client_on(nth % cluster.size())).collect();
     let mut probe = Raw::on_leader_and_follower(&cluster).await?.remove(0);
     let (mut took, mut once) = (Vec::new(), 0);
     for round in 0..rounds {
         let key = format!("key-{round}");
-        let mut dying = CreatorProcess::start(&cluster.endpoints(), object, &key, TTL, false)?;
+        let mut dying = CreatorProcess::start(&cluster.endpoints(), object, &key, ttl, false)?;
         let token: u64 = dying.says("creating").await?.parse()?;
         let effects = Arc::new(Mutex::new(Effects::default()));
         let crowd: Vec<_> = clients
             .iter()
             .map(|client| tokio::spawn(call(client.clone(), object, key.clone(), effects.clone())))
             .collect();
-        let deadline = Instant::now() + WAIT_MAX;
-        while probe.line_to_create(object, &key).await? < CALLERS as u64 {
+        let deadline = Instant::now() + HANG;
+        while probe.line_to_create(object, &key).await? < callers as u64 {
             ensure!(Instant::now() < deadline, "not all stand in line");
         }
 
@@ -76,11 +75,17 @@ async fn callback_takes_effect_once_though_its_first_creator_dies() -> anyhow::R
     }
     let took = Percentiles::of(took);
     report(
-        "exclusive create, 64 callers, the creating one killed",
+        &format!("exclusive create, {callers} callers, the creating one killed"),
         format!("one effect and one value {once} of {rounds} times"),
     );
-    report("exclusive create: kill of the creator to the next one's callback, 1 s right", &took);
-    ensure!(took.worst() < TTL + bound(TAKEN_OVER_MAX), "{took}");
+    report(
+        &format!(
+            "exclusive create: kill of the creator to the next one's callback, {} s right",
+            ttl.as_secs()
+        ),
+        &took,
+    );
+    ensure!(took.worst() < ttl + bound(TAKEN_OVER_MAX), "{took}");
     cluster.finish().await
 }
 
@@ -90,13 +95,13 @@ async fn call(
     key: String,
     effects: Arc<Mutex<Effects>>,
 ) -> anyhow::Result<Created> {
-    let options = ExclusiveOptions { ttl: TTL, ..ExclusiveOptions::default() };
+    let options = ExclusiveOptions { ttl: lasting(TTL), ..ExclusiveOptions::default() };
     let lock = || effects.lock().expect("no panics");
     let state = client.state();
     let created = state.create_exclusive(object, &key, options, async |creator| {
         lock().began.push((Instant::now(), creator.token()));
         // Longer than the right lasts without a renewal.
-        let lost = tokio::time::timeout(TTL * 3 / 2, creator.lost()).await;
+        let lost = tokio::time::timeout(options.ttl * 3 / 2, creator.lost()).await;
         if let Ok(loss) = lost {
             anyhow::bail!("{loss:?}");
         }
@@ -112,7 +117,7 @@ async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<(
     let cluster = Cluster::start_three().await?;
     let object = cluster.client().state().get_object_id("exclusive", "Test").await?;
     let start = |key: &str, is_stubborn| {
-        CreatorProcess::start(&cluster.endpoints(), object, key, TTL, is_stubborn)
+        CreatorProcess::start(&cluster.endpoints(), object, key, lasting(TTL), is_stubborn)
     };
 
     let mut frozen = start("polite", false)?;
@@ -151,7 +156,8 @@ async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let [client, other] = [cluster.client_on(0), cluster.client_on(1)];
     let object = client.state().get_object_id("exclusive", "Test").await?;
-    let long = ExclusiveOptions { ttl: Duration::from_secs(60), ..ExclusiveOptions::default() };
+    // The longest ttl. A caller stops waiting long before a right that was not passed on runs out.
+    let long = ExclusiveOptions { ttl: Duration::from_secs(60), wait: Duration::from_secs(30) };
     let began = Instant::now();
     let failed = client
         .state()
@@ -167,7 +173,7 @@ async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let created = client
         .state()
         .create_exclusive(object, "overtaken", long, async |creator| {
-            let short = ExclusiveOptions { wait: millis(200), ..long };
+            let short = ExclusiveOptions { wait: lasting(millis(200)), ..long };
             let waited = other.state().create_exclusive(object, "overtaken", short, made).await;
             assert!(matches!(waited, Err(ExclusiveError::Waited(_))), "{waited:?}");
             let plain = other.state().create(object, "overtaken", "plain").await;
@@ -238,7 +244,7 @@ async fn create(cluster: &Cluster, key: &str, command: &str) -> anyhow::Result<O
     let endpoints = cluster.endpoints().join(",");
     let output = tokio::process::Command::new(holdfast()?)
         .args(["state", "create", "demo", key, "--exclusive", "--exec", command])
-        .args(["--endpoints", &endpoints])
+        .args(["--ttl", "60s", "--timeout", "60s", "--endpoints", &endpoints])
         .stdin(Stdio::null())
         .output();
     output.await.context("run holdfast")

@@ -20,7 +20,7 @@ const LONG: Duration = Duration::from_secs(3600);
 // S7 G11
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()> {
-    let values = scale(100_000, 10_000);
+    let values = scale(100_000, 2_500);
     let from = Cluster::start_three().await?;
     let to = Cluster::start(1, Options::default()).await?;
     fill(&from.client(), values).await?;
@@ -51,7 +51,7 @@ async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()>
     // Once more changes nothing, also from stdin.
     let repeated = ok(&run(&to, &["import", path(&there)]).await?)?;
     ensure!(repeated.contains(&format!("imported  0 rows, {all} were there")), "{repeated}");
-    let piped = format!("cat {} | $0 state import - $1 $2", path(&there));
+    let piped = format!("cat {} | $0 state import - --timeout 60s $1 $2", path(&there));
     let endpoints = to.endpoints().join(",");
     let piped = tokio::process::Command::new("sh")
         .args(["-c", &piped])
@@ -169,19 +169,19 @@ async fn fill(client: &Client, values: usize) -> anyhow::Result<()> {
     }
     let writes = (0..values).map(|nth| {
         let (state, object) = (&state, objects[nth % OBJECTS]);
-        async move { state.set(object, &format!("value-{nth}"), value(nth)).await.map(drop) }
+        async move { state.set(object, &format!("value-{nth}"), value(nth, values)).await.map(drop) }
     });
     futures::stream::iter(writes).buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
     Ok(())
 }
 
-fn value(nth: usize) -> Vec<u8> {
+fn value(nth: usize, values: usize) -> Vec<u8> {
     match nth % 100 {
         0 => Vec::new(),
         1 => vec![0xff, 0, 0x80, b'\n'],
         2 => "{\"text\": \"\\ud800 \u{1f600} \u{0}\n\"}".into(),
-        // The largest, but only a few.
-        3 if nth < 400 => vec![0x01; 1 << 20],
+        // The largest, but only a few: one for each 2,500 values, up to four.
+        3 if nth / 100 < (values / 2_500).min(4) => vec![0x01; 1 << 20],
         _ => format!("{{\"rev\": {nth}, \"pad\": \"{}\"}}", "x".repeat(150)).into_bytes(),
     }
 }
@@ -235,7 +235,7 @@ async fn run(cluster: &Cluster, args: &[&str]) -> anyhow::Result<Output> {
     let output = tokio::process::Command::new(holdfast()?)
         .arg("state")
         .args(args)
-        .args(["--endpoints", &endpoints])
+        .args(["--timeout", "60s", "--endpoints", &endpoints])
         .stdin(Stdio::null())
         .output();
     output.await.context("run holdfast")

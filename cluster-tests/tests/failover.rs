@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
-use holdfast_cluster_tests::{Cluster, Percentiles, bound, millis, report, scale};
+use holdfast_cluster_tests::{
+    Cluster, HANG, Options, Percentiles, bound, millis, report, scale, timed,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-/// A call is given far more time than it may take, so that a long one is seen as long.
-const CALL_MAX: Duration = Duration::from_secs(30);
 
 // N5 G1 G3
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()> {
-    let kills = scale(50, 5);
-    let cluster = Cluster::start_three().await?;
-    let state = patient(&cluster).state();
+    let kills = scale(50, timed(5, 3));
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let state = cluster.client().state();
     let object = state.get_object_id("failover", "Test").await?;
     let mut took = Vec::new();
     for round in 0..kills {
@@ -44,8 +43,8 @@ async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()>
 // N5 G3
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
-    let state = patient(&cluster).state();
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let state = cluster.client().state();
     let object = state.get_object_id("frozen", "Test").await?;
     let mut took = Vec::new();
     for round in 0..scale(10, 2) {
@@ -74,8 +73,8 @@ async fn leader_hands_over_when_told_to_end() -> anyhow::Result<()> {
     const WRITERS: usize = 8;
     let rounds = scale(20, 3);
     let cluster = Arc::new(Cluster::start_three().await?);
-    let object = patient(&cluster).state().get_object_id("hand-over", "Test").await?;
-    let mut gaps = Vec::new();
+    let object = cluster.client().state().get_object_id("hand-over", "Test").await?;
+    let (mut gaps, mut written) = (Vec::new(), 0);
     let mut calls = Vec::new();
     for round in 0..rounds {
         let leader = cluster.leader().await?;
@@ -85,21 +84,22 @@ async fn leader_hands_over_when_told_to_end() -> anyhow::Result<()> {
         let writers: Vec<_> = (0..WRITERS)
             .map(|number| {
                 let key = format!("{round}-{number}");
-                let client = patient(&cluster);
+                let client = cluster.client();
                 let noted = acknowledged.clone();
                 tokio::spawn(write_all_the_time(client, object, key, noted, is_over.clone()))
             })
             .collect();
-        more(&seen, 200).await?;
+        more(&seen, timed(200, 30)).await?;
         let told = Instant::now();
         cluster.term(leader)?;
-        let status = cluster.wait_end(leader, Duration::from_secs(5)).await?;
+        let status = cluster.wait_end(leader, bound(Duration::from_secs(5))).await?;
         ensure!(status.code() == Some(0), "it ended with {status}");
-        more(&seen, 200).await?;
+        more(&seen, timed(200, 30)).await?;
         over.send_replace(true);
         let mut acks = vec![told];
         for writer in writers {
             let done = writer.await?.context("a call failed")?;
+            written += done.len();
             acks.extend(done.iter().map(|(_, ended)| *ended));
             let around = done.iter().filter(|(_, ended)| *ended >= told);
             calls.extend(around.map(|(began, ended)| *ended - *began));
@@ -111,6 +111,8 @@ async fn leader_hands_over_when_told_to_end() -> anyhow::Result<()> {
         cluster.start_node(leader)?;
         cluster.settled().await?;
     }
+    let keys = cluster.client().state().list(object).await?.len();
+    ensure!(keys == written, "{keys} of {written} acknowledged writes are there");
     let (gaps, calls) = (Percentiles::of(gaps), Percentiles::of(calls));
     report("SIGTERM of the leader: longest time without an acknowledged write", &gaps);
     report("SIGTERM of the leader: calls around it, none failed", &calls);
@@ -122,11 +124,11 @@ async fn leader_hands_over_when_told_to_end() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_down_and_up_again() -> anyhow::Result<()> {
     let rounds = scale(10, 2);
-    let cluster = Cluster::start_three().await?;
-    let object = patient(&cluster).state().get_object_id("all-down", "Test").await?;
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let object = cluster.client().state().get_object_id("all-down", "Test").await?;
     let mut took = Vec::new();
     for round in 0..rounds {
-        let state = patient(&cluster).state();
+        let state = cluster.client().state();
         for key in 0..20 {
             state.set(object, &format!("{round}-{key}"), "1").await?;
         }
@@ -136,7 +138,7 @@ async fn all_nodes_down_and_up_again() -> anyhow::Result<()> {
             cluster.start_node(node)?;
         }
         // A client of its own: one that was there before avoids nodes that were gone for a while.
-        let state = patient(&cluster).state();
+        let state = cluster.client().state();
         state.set(object, &format!("{round}-again"), "1").await?;
         took.push(started.elapsed());
         let keys = state.list(object).await?.len();
@@ -149,11 +151,7 @@ async fn all_nodes_down_and_up_again() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-fn patient(cluster: &Cluster) -> Client {
-    cluster.client_with(|config| config.call_timeout = CALL_MAX)
-}
-
-/// Writes until told to stop; returns when each write began and when it was acknowledged.
+/// Writes new keys until told to stop; returns when each write began and when it was acknowledged.
 async fn write_all_the_time(
     client: Client,
     object: i64,
@@ -168,7 +166,7 @@ async fn write_all_the_time(
             break;
         }
         let began = Instant::now();
-        let written = state.set(object, &key, number.to_string()).await?;
+        let written = state.set(object, &format!("{key}-{number}"), "1").await?;
         ensure!(written.written, "a key with one writer was raced for: {written:?}");
         done.push((began, Instant::now()));
         acknowledged.send_modify(|count| *count += 1);
@@ -181,6 +179,6 @@ async fn more(seen: &watch::Receiver<u64>, count: u64) -> anyhow::Result<()> {
     let mut seen = seen.clone();
     let goal = *seen.borrow() + count;
     let reached = seen.wait_for(|seen| *seen >= goal);
-    tokio::time::timeout(CALL_MAX, reached).await.context("writes go on")??;
+    tokio::time::timeout(HANG, reached).await.context("writes go on")??;
     Ok(())
 }

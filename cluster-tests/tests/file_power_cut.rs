@@ -2,7 +2,6 @@
 //! afterwards, and no part of any other. // P1 P3
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
@@ -10,7 +9,7 @@ use futures::TryStreamExt as _;
 use holdfast_client::persistence::{FilesystemStore, Filter, Id, Listed, Store as _};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
 use holdfast_cluster_tests::saver::{self, SaverProcess};
-use holdfast_cluster_tests::{report, scale};
+use holdfast_cluster_tests::{report, scale, skip};
 
 /// Sparse: only what is written takes space.
 const DISK_BYTES: u64 = 1 << 30;
@@ -24,10 +23,7 @@ const ACKS: usize = 45;
 async fn acknowledged_trees_survive_power_cuts() -> anyhow::Result<()> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     if let Some(why) = loopfs::unavailable(base) {
-        report("power cut under a directory of objects", format!("SKIPPED: {why}"));
-        // Past the test runner's capture: nobody shall believe that this was tested.
-        writeln!(std::io::stderr(), "\nSKIPPED the power cuts: {why}\n")?;
-        return Ok(());
+        return skip(&why);
     }
     let mut disks = [LoopFs::create(base, DISK_BYTES)?];
     let path = disks[0].path().join("site/objects");

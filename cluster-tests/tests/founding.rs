@@ -2,14 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::ensure;
 use holdfast_client::{Client, ClientConfig};
-use holdfast_cluster_tests::{Ended, NodeProcess, ports, serve_until_end, wait_for};
-
-/// What a command may take that only looks at a directory; far above what it takes.
-const ENDS_WITHIN: Duration = Duration::from_secs(20);
+use holdfast_cluster_tests::{Ended, HANG, NodeProcess, ports, serve_until_end, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
@@ -19,7 +15,7 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
     let (client, peer) = (ports[0].address(), ports[1].address());
     let path = dir.to_string_lossy();
     let serve = ["serve", "--data-dir", &path, "--client-addr", &client, "--peer-addr", &peer];
-    let run = |args: &[&str]| serve_until_end(args, &[], ENDS_WITHIN);
+    let run = |args: &[&str]| serve_until_end(args, &[], HANG);
     let form = || run(&["form", "--data-dir", &path]);
 
     refused(&run(&serve)?, "no-cluster-here", 2, "holdfast form")?;
@@ -39,7 +35,7 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
             let status = asked.cluster().status(&client).await.ok()?;
             (status.ready && status.header.cluster_id == cluster_id).then_some(())
         };
-        wait_for(&format!("start {start}: the node leads"), ENDS_WITHIN, leads).await?;
+        wait_for(&format!("start {start}: the node leads"), HANG, leads).await?;
         node.kill();
     }
 
@@ -65,7 +61,7 @@ fn refused(ended: &Ended, code: &str, exit: i32, says: &str) -> anyhow::Result<(
 fn the_directory_that_is_only_looked_at_stays_empty() -> anyhow::Result<()> {
     let temp = tempfile::tempdir()?;
     let args = ["form", "--data-dir", &temp.path().to_string_lossy(), "--node-id", "0"];
-    let ended = serve_until_end(&args, &[], ENDS_WITHIN)?;
+    let ended = serve_until_end(&args, &[], HANG)?;
     refused(&ended, "bad-config", 2, "node-id is 0")?;
     ensure!(names(temp.path())?.is_empty(), "{:?}", names(temp.path())?);
     Ok(())

@@ -8,8 +8,8 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use holdfast_client::{BootTime, Claimed, Client, Instance, LeaseHolder, Loss, Opened};
 use holdfast_cluster_tests::{
-    Cluster, Event, Options, Percentiles, Proxy, StandIn, StandInOptions, bound, millis, report,
-    scale, wait_for,
+    Cluster, Event, HANG, Options, Percentiles, Proxy, StandIn, StandInOptions, bound, is_timed,
+    lasting, millis, report, scale, timed, wait_for,
 };
 use holdfast_proto::v1;
 use holdfast_proto::v1::masters_client::MastersClient;
@@ -17,60 +17,64 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
-/// Far longer than a test waits: whatever ends sooner has been shrunk.
-const TTL: Duration = Duration::from_secs(60);
 /// A lease that no test outlives.
 const LONG: Duration = Duration::from_secs(600);
-const WAIT_MAX: Duration = Duration::from_secs(30);
 /// From the end of a lease to the grant at its heir.
 const TAKE_OVER_MAX: Duration = millis(350);
+
+/// Far longer than a test waits: a lease that ends sooner has been shrunk.
+fn ttl() -> Duration {
+    timed(Duration::from_secs(60), LONG)
+}
 
 // M6
 #[tokio::test(flavor = "multi_thread")]
 async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<()> {
-    const GRACE: Duration = Duration::from_secs(1);
+    let grace = lasting(Duration::from_secs(1));
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
     let heir = holder(&client, "heir", LONG, Duration::ZERO).await?;
     let mut took = Vec::new();
-    for round in 0..scale(20, 2) {
+    for round in 0..scale(20, timed(2, 1)) {
         let options = StandInOptions {
-            ttl: TTL,
-            grace: GRACE,
+            ttl: ttl(),
+            grace,
             sources: vec![source],
             ..StandInOptions::new(&format!("owner-{round}"), cluster.endpoints())
         };
         let mut owner = StandIn::start(&options)?;
-        owner.next("all granted", WAIT_MAX, all_granted).await?;
+        owner.next("all granted", HANG, all_granted).await?;
         if !owner.seen().contains(&Event::Attached) {
-            owner.next("attached", WAIT_MAX, attached_event).await?;
+            owner.next("attached", HANG, attached_event).await?;
         }
         let killed = BootTime::now();
         owner.kill();
-        let granted = tokio::time::timeout(WAIT_MAX, heir.await_claim(source)).await;
+        let granted = tokio::time::timeout(HANG, heir.await_claim(source)).await;
         took.push(BootTime::now().since(killed));
         let token = granted.context("the heir is granted it")??;
         ensure!(heir.release(source, token).await?, "it was ours");
     }
     let took = Percentiles::of(took);
-    report("kill -9 of a holder with 1 s of grace and a 60 s lease: to the heir's grant", &took);
+    let lease = format!("{} s of grace and a {} s lease", grace.as_secs(), ttl().as_secs());
+    report(&format!("kill -9 of a holder with {lease}: to the heir's grant"), &took);
     // The cluster's clock counts whole milliseconds.
-    ensure!(took.best() + millis(2) >= GRACE, "{took}: the grace was cut short");
-    ensure!(took.worst() <= GRACE + bound(TAKE_OVER_MAX), "{took}");
+    ensure!(took.best() + millis(2) >= grace, "{took}: the grace was cut short");
+    ensure!(took.worst() <= grace + bound(TAKE_OVER_MAX), "{took}");
     cluster.finish().await
 }
 
 // M6 N4
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Result<()> {
-    const GRACE: Duration = Duration::from_secs(4);
-    let cluster = Cluster::start_three().await?;
+    // It must outlast an election.
+    let grace = Duration::from_secs(timed(4, 10));
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
     let client = cluster.client();
-    let kept = Kept::begin(&client, &client, GRACE).await?;
+    let kept = Kept::begin(&client, &client, grace).await?;
     for node in 0..cluster.size() {
         cluster.term(node)?;
-        let status = cluster.wait_end(node, WAIT_MAX).await?;
+        let status = cluster.wait_end(node, HANG).await?;
         ensure!(status.success(), "n{node}: {status}");
         cluster.start_node(node)?;
         cluster.settled().await?;
@@ -83,7 +87,7 @@ async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Res
         ensure!(kept.holder.is_live(), "lost while n{node} was killed and started");
     }
     // Not a wait for something: the time in which a lease that was shrunk would end.
-    tokio::time::sleep(GRACE + millis(500)).await;
+    tokio::time::sleep(grace + millis(500)).await;
     kept.end().await?;
     report("all nodes stopped, then killed, one by one, under a lease with a grace", "kept");
     cluster.finish().await
@@ -92,12 +96,12 @@ async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Res
 // M6
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()> {
-    const GRACE: Duration = Duration::from_secs(2);
+    let grace = lasting(Duration::from_secs(2));
     let options = Options { hide_endpoints: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let proxies = proxies(&cluster).await?;
     let behind = cluster.client_with(|config| config.endpoints = addresses(&proxies));
-    let kept = Kept::begin(&cluster.client(), &behind, GRACE).await?;
+    let kept = Kept::begin(&cluster.client(), &behind, grace).await?;
     for round in 0..scale(6, 1) {
         for (nth, proxy) in proxies.iter().enumerate() {
             // Both ways to be cut off: refused, and into nothing.
@@ -107,7 +111,7 @@ async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()
                 proxy.stall()
             }
             // Not a wait for something: a lease that hung on this connection would end meanwhile.
-            tokio::time::sleep(GRACE + millis(500)).await;
+            tokio::time::sleep(grace + millis(500)).await;
             ensure!(kept.holder.is_live(), "round {round}: lost with its connection to n{nth}");
             if (nth + round) % 2 == 0 { proxy.heal().await? } else { proxy.pass() }
         }
@@ -120,7 +124,7 @@ async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()
 // M5 M6 C4
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
-    const GRACE: Duration = Duration::from_secs(1);
+    let grace = lasting(Duration::from_secs(1));
     let options = Options { hide_endpoints: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let client = cluster.client();
@@ -130,10 +134,10 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     for round in 0..scale(21, 3) {
         let proxies = proxies(&cluster).await?;
         let behind = cluster.client_with(|config| config.endpoints = addresses(&proxies));
-        let owner = holder(&behind, &format!("owner-{round}"), TTL, GRACE).await?;
+        let owner = holder(&behind, &format!("owner-{round}"), ttl(), grace).await?;
         let claimed = owner.claim(source).await?;
         ensure!(matches!(claimed, Claimed::Granted { .. }), "{claimed:?}");
-        attached(&owner, GRACE).await?;
+        attached(&owner, grace).await?;
         for (nth, proxy) in proxies.iter().enumerate() {
             if nth > 0 {
                 // Not a wait for something: the holder moves on, and is cut off again on its way.
@@ -149,14 +153,20 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         let cut = BootTime::now();
         let loss = async { (owner.lost().await, BootTime::now()) };
         let grant = async { (heir.await_claim(source).await, BootTime::now()) };
-        let both = tokio::time::timeout(WAIT_MAX, async { tokio::join!(loss, grant) }).await;
+        let both = tokio::time::timeout(HANG, async { tokio::join!(loss, grant) }).await;
         let ((loss, lost_at), (granted, granted_at)) = both.context("lost and granted")?;
         ensure!(loss == Loss::Expired, "{loss:?}");
-        ensure!(lost_at < granted_at, "round {round}: {:?} late", lost_at.since(granted_at));
+        ensure!(owner.lost_at() < granted_at, "round {round}: it was live at its heir's grant");
+        // How soon a timer wakes the holder depends on the machine.
+        ensure!(
+            lost_at < granted_at || !is_timed(),
+            "round {round}: {:?} late",
+            lost_at.since(granted_at)
+        );
         // A stalled connection is silent for the grace before its node shrinks the lease; the first third of one
         // more goes to a renewal that was on its way.
         let took = granted_at.since(cut);
-        ensure!(took <= bound(GRACE * 5 / 2), "round {round}: granted {took:?} after the last cut");
+        ensure!(took <= bound(grace * 5 / 2), "round {round}: granted {took:?} after the last cut");
         leads.push(granted_at.since(lost_at));
         ensure!(heir.release(source, granted?).await?, "it was ours");
     }
@@ -186,7 +196,7 @@ async fn a_node_has_4096_attached_leases_and_no_more() -> anyhow::Result<()> {
     let (refused, message) = reason(attach(&channel, "default", 0).await)?;
     ensure!(refused == "OVERLOADED", "{refused}: {message}");
     streams.pop();
-    wait_for("there is room for another one", WAIT_MAX, || async {
+    wait_for("there is room for another one", HANG, || async {
         attach(&channel, "default", 100).await.ok()
     })
     .await?;
@@ -225,7 +235,7 @@ struct Kept {
 impl Kept {
     async fn begin(client: &Client, behind: &Client, grace: Duration) -> anyhow::Result<Kept> {
         let source = client.change_sources().find_id("kept").await?;
-        let holder = holder(behind, "keeper", TTL, grace).await?;
+        let holder = holder(behind, "keeper", ttl(), grace).await?;
         let Claimed::Granted { token } = holder.claim(source).await? else { bail!("it was free") };
         attached(&holder, grace).await?;
         Ok(Kept { holder, client: client.clone(), source, token })
@@ -259,13 +269,13 @@ async fn holder(
 }
 
 /// Waits until a node has answered the holder: from then on the end of its lease is the grace's.
-async fn attached(holder: &LeaseHolder, grace: Duration) -> anyhow::Result<()> {
-    let first = wait_for("a node is told", WAIT_MAX, || async {
+pub(crate) async fn attached(holder: &LeaseHolder, grace: Duration) -> anyhow::Result<()> {
+    let first = wait_for("a node is told", HANG, || async {
         let until = holder.lost_at();
         (until.since(BootTime::now()) <= grace).then_some(until)
     })
     .await?;
-    wait_for("it answers", WAIT_MAX, || async { (holder.lost_at() > first).then_some(()) }).await
+    wait_for("it answers", HANG, || async { (holder.lost_at() > first).then_some(()) }).await
 }
 
 async fn proxies(cluster: &Cluster) -> anyhow::Result<Vec<Proxy>> {

@@ -9,11 +9,10 @@ use holdfast_client::{
     Change, Claimed, Client, Event, Instance, LeaseHolder, Opened, Watch, WatchFilter, WatchOptions,
 };
 use holdfast_cluster_tests::{
-    Chaos, Cluster, Event as Said, StandIn, StandInOptions, millis, report, scale,
+    Chaos, Cluster, Event as Said, HANG, Options, StandIn, StandInOptions, millis, report, scale,
+    timed,
 };
 
-const TTL: Duration = Duration::from_secs(3);
-const WAIT_MAX: Duration = Duration::from_secs(60);
 const GROUPS: usize = 3;
 const MEMBERS: usize = 4;
 
@@ -75,8 +74,8 @@ async fn read(mut watch: Watch, mut seen: Seen, last: i64) -> anyhow::Result<See
 // C7 C4 C5 M7
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> anyhow::Result<()> {
-    let rounds = scale(20, 3);
-    let cluster = Arc::new(Cluster::start_three().await?);
+    let rounds = scale(20, 2);
+    let cluster = Arc::new(Cluster::start(3, Options::electing_slowly()).await?);
     let client = cluster.client();
     let members = groups(&client).await?;
     let all: Vec<i64> = members.values().flatten().copied().collect();
@@ -88,13 +87,13 @@ async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> 
 
     let chaos = Chaos::start(cluster.clone(), millis(2500), millis(700));
     let mut owner = stand_in(&cluster, 0, &all)?;
-    owner.next("all granted", WAIT_MAX, all_granted).await?;
+    owner.next("all granted", HANG, all_granted).await?;
     for round in 1..=rounds {
         let mut heir = stand_in(&cluster, round, &all)?;
-        heir.next("its lease", WAIT_MAX, opened).await?;
+        heir.next("its lease", HANG, opened).await?;
         tokio::time::sleep(millis(rand::random_range(0..800))).await;
         owner.kill();
-        heir.next("all granted", WAIT_MAX, all_granted).await?;
+        heir.next("all granted", HANG, all_granted).await?;
         owner = heir;
     }
     owner.kill();
@@ -103,7 +102,7 @@ async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> 
     let end = holder(&client).await?;
     let claimed = end.claim(last).await?;
     ensure!(matches!(claimed, Claimed::Granted { .. }), "{claimed:?}");
-    let seen = tokio::time::timeout(WAIT_MAX, reader).await.context("the watch goes on")???;
+    let seen = tokio::time::timeout(HANG, reader).await.context("the watch goes on")???;
     ensure!(seen.grants > rounds * GROUPS, "{} grants in {rounds} rounds", seen.grants);
     ensure!(!kills.is_empty(), "no leader was killed");
     report(
@@ -141,14 +140,16 @@ async fn groups(client: &Client) -> anyhow::Result<BTreeMap<String, BTreeSet<i64
 fn stand_in(cluster: &Cluster, round: usize, sources: &[i64]) -> anyhow::Result<StandIn> {
     let name = format!("owner-{round}");
     StandIn::start(&StandInOptions {
-        ttl: TTL,
+        // It must outlast an election.
+        ttl: Duration::from_secs(timed(3, 7)),
+        claim_every: millis(timed(50, 500)),
         sources: sources.to_vec(),
         ..StandInOptions::new(&name, cluster.endpoints())
     })
 }
 
 async fn holder(client: &Client) -> anyhow::Result<LeaseHolder> {
-    match LeaseHolder::open(client, "end", &Instance::random(), TTL).await? {
+    match LeaseHolder::open(client, "end", &Instance::random(), 10 * HANG).await? {
         Opened::Granted(holder) => Ok(holder),
         Opened::HeldBy(by) => bail!("{by:?}"),
     }

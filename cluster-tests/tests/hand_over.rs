@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::State;
-use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, millis, report, scale};
+use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, millis, report, scale, timed};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -29,10 +29,14 @@ fn read_on(
 ) -> JoinHandle<anyhow::Result<Percentiles>> {
     tokio::spawn(async move {
         let mut took = Vec::new();
-        while !*stopped.borrow() {
+        let mut is_last = false;
+        while !is_last {
+            // The last read begins after the leader has stopped.
+            is_last = *stopped.borrow();
             let began = Instant::now();
-            state.get(object, "key").await?;
+            let value = state.get(object, "key").await?;
             took.push(began.elapsed());
+            ensure!(value.as_ref().is_some_and(|value| value.bytes == b"1"), "{value:?}");
         }
         Ok(Percentiles::of(took))
     })
@@ -47,21 +51,24 @@ async fn reads_go_on_while_the_leader_stops() -> anyhow::Result<()> {
     let object = state.get_object_id("hand-over", "Test").await?;
     state.set(object, "key", "1").await?;
     let mut worst = [Vec::new(), Vec::new()];
-    for _ in 0..scale(20, 5) {
+    for _ in 0..scale(20, timed(5, 2)) {
         let leader = cluster.leader().await?;
         let (stop, stopped) = watch::channel(false);
-        let readers = (0..3 * READERS).map(|reader| {
-            let index = reader % 3;
-            let reading = read_on(cluster.client_on(index).state(), object, stopped.clone());
-            (usize::from(index == leader), reading)
-        });
-        let readers: Vec<_> = readers.collect();
-        sleep(millis(300)).await;
+        let mut readers = Vec::new();
+        for index in (0..3).cycle().take(3 * READERS) {
+            let state = cluster.client_on(index).state();
+            // Connected before the leader stops.
+            state.get(object, "key").await?;
+            readers.push((usize::from(index == leader), state));
+        }
+        let read = |(at_leader, state)| (at_leader, read_on(state, object, stopped.clone()));
+        let readers: Vec<_> = readers.into_iter().map(read).collect();
+        sleep(millis(timed(300, 50))).await;
         cluster.term(leader)?;
         let status = cluster.wait_end(leader, bound(STOP_MAX)).await?;
         ensure!(status.success(), "n{} ended with {status}", leader + 1);
         ensure!(!cluster.log(leader)?.contains("raft stopped"), "an orderly stop logs errors");
-        sleep(millis(200)).await;
+        sleep(millis(timed(200, 0))).await;
         stop.send_replace(true);
         for (at_leader, reading) in readers {
             worst[at_leader].push(reading.await??.worst());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use holdfast_cluster_tests::{Cluster, Options, http, millis};
+use holdfast_cluster_tests::{Cluster, HANG, Options, http, is_timed, millis};
 use holdfast_machine::grouped;
 use holdfast_proto::v1;
 use holdfast_proto::v1::cluster_client::ClusterClient;
@@ -29,8 +29,6 @@ const LARGE_VALUE_BYTES: usize = (1 << 20) - 512;
 const CALLS_PER_CONNECTION_MAX: u64 = 256;
 /// Far longer than a node takes to say how it is.
 const NO_ANSWER_WITHIN: Duration = millis(500);
-/// No call comes near it.
-const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A node that is left without a leader, and a connection to it with a session.
 struct Left {
@@ -49,14 +47,19 @@ impl Left {
         let mut sessions = Raw::on_leader_and_follower(&cluster).await?;
         let object = sessions[0].object("held", "Test").await?;
         let session = sessions.pop().context("there are two")?;
-        let channel = connect(&cluster, node).await?;
         let away = cluster.leave_alone(node).await?;
+        if !is_timed() {
+            // A restart makes it forget the leader without waiting for the long election timeout.
+            cluster.kill(node);
+            cluster.start_node(node)?;
+        }
         cluster
             .wait("the leader is lost", || async {
                 let page = http::get(&cluster.endpoint(node), "/readyz").await.ok()?;
                 (page.status == 503 && page.body.contains("no leader")).then_some(())
             })
             .await?;
+        let channel = connect(&cluster, node).await?;
         Ok(Left { cluster, node, away, channel, session, object })
     }
 
@@ -72,7 +75,7 @@ impl Left {
         let object_id = self.object;
         let write = v1::SetStateRequest { context, object_id, name, value, ..Default::default() };
         let mut request = Request::new(write);
-        request.set_timeout(DEADLINE);
+        request.set_timeout(HANG);
         let mut client = StateClient::new(self.channel.clone());
         async move { client.set_state(request).await }
     }
@@ -92,7 +95,7 @@ impl Left {
     }
 
     fn others_come_back(&self) -> anyhow::Result<()> {
-        self.away.iter().try_for_each(|index| self.cluster.start_node(*index))
+        self.away.iter().try_for_each(|index| self.cluster.start_electing(*index))
     }
 }
 
@@ -168,7 +171,7 @@ async fn at_the_limit_of_calls_of_one_stream_and_one_beyond() -> anyhow::Result<
 
 fn piped(id: u64, method: &str, request: &impl prost::Message) -> v1::PipedCall {
     let method = format!("/holdfast.v1.{method}");
-    let timeout_ms = u64::try_from(DEADLINE.as_millis()).unwrap_or(u64::MAX);
+    let timeout_ms = u64::try_from(HANG.as_millis()).unwrap_or(u64::MAX);
     v1::PipedCall { id, method, timeout_ms, message: request.encode_to_vec() }
 }
 

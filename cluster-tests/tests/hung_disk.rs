@@ -3,7 +3,6 @@
 //! A disk hangs here as one does whose controller is stuck: each write and sync waits until the file
 //! system is thawed.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, State};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
 use holdfast_cluster_tests::{
-    Cluster, Options, Percentiles, bound, http, millis, report, scale, serve_until_end, wait_for,
+    Cluster, Options, Percentiles, bound, http, is_timed, millis, report, scale, skip, timed,
+    wait_for,
 };
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -33,15 +33,6 @@ const STAYS_FOR: Duration = millis(3_000);
 const FLOOR_INODES: u64 = 2048 + 64;
 const INODES: u32 = 8_192;
 
-/// Says loudly that nothing was tested, if file systems cannot be mounted here.
-fn is_skipped(what: &str) -> anyhow::Result<bool> {
-    let Some(why) = loopfs::unavailable(base()) else { return Ok(false) };
-    report(what, format!("SKIPPED: {why}"));
-    // Past the test runner's capture: nobody shall believe that this was tested.
-    writeln!(std::io::stderr(), "\nSKIPPED {what}: {why}\n")?;
-    Ok(true)
-}
-
 fn base() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR"))
 }
@@ -62,12 +53,15 @@ async fn start(disks: &[LoopFs]) -> anyhow::Result<(Cluster, TempDir)> {
     Ok((cluster, others))
 }
 
-/// What `holdfast status` ends with, and prints.
-fn status(cluster: &Cluster) -> anyhow::Result<(Option<i32>, String)> {
-    let endpoints = cluster.endpoints().join(",");
-    let args = ["status", "--endpoints", &endpoints];
-    let ended = serve_until_end(&args, &[], Duration::from_secs(30))?;
-    Ok((ended.code, ended.stdout))
+/// Waits until `holdfast status` exits with 6 and prints all these texts. It leaves out a node that answers late.
+async fn status_says(cluster: &Cluster, texts: &[&str]) -> anyhow::Result<()> {
+    let says = async || {
+        let ended = cluster.command(&["status"]).ok()?;
+        let has_all = texts.iter().all(|text| ended.stdout.contains(text));
+        (ended.code == Some(6) && has_all).then_some(())
+    };
+    let said = cluster.wait(&format!("status says {texts:?}"), says).await;
+    said.with_context(|| format!("{:?}", cluster.command(&["status"])))
 }
 
 async fn alarms(cluster: &Cluster, index: usize) -> anyhow::Result<Vec<String>> {
@@ -104,7 +98,7 @@ impl Writer {
                 let began = Instant::now();
                 writes.set(object, &format!("key-{}", took.len()), "1").await?;
                 took.push(began.elapsed());
-                tokio::time::sleep(millis(2)).await;
+                tokio::time::sleep(millis(timed(2, 100))).await;
             }
             Ok(took)
         });
@@ -124,8 +118,8 @@ impl Writer {
 // waited for the disk, no write was answered any more.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<()> {
-    if is_skipped("hung disk of a leader")? {
-        return Ok(());
+    if let Some(why) = loopfs::unavailable(base()) {
+        return skip(&why);
     }
     let disks = [LoopFs::create(base(), DISK)?];
     let (cluster, _others) = start(&disks).await?;
@@ -152,8 +146,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
     report("the disk of a leader hangs: another leads", format!("{:?}", began.elapsed()));
     let alarm = wait_until_slow(&cluster, 0).await?;
     ensure!(alarm.contains("the disk of n1 has not finished a write for "), "{alarm}");
-    let (code, text) = status(&cluster)?;
-    ensure!(code == Some(6) && text.contains("alarm n1: disk-slow: the disk of n1 "), "{text}");
+    status_says(&cluster, &["alarm n1: disk-slow: the disk of n1 "]).await?;
     let page = http::get(&cluster.endpoint(0), "/readyz").await?;
     ensure!(page.status == 503 && page.body.contains("the disk of n1 "), "{page:?}");
     let shown = Exposition::of(&cluster, 0).await?;
@@ -169,6 +162,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
         reader.get(read, "key").await.context("a read")?.context("it was written")?;
         ensure!(began.elapsed() < bound(READ_MAX), "{:?}", began.elapsed());
         ensure!(alarms(&cluster, 1).await?.is_empty() && alarms(&cluster, 2).await?.is_empty());
+        tokio::time::sleep(millis(timed(0, 100))).await;
     }
     drop(frozen);
     cluster.written_everywhere().await.context("n1 follows again")?;
@@ -189,8 +183,8 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> {
-    if is_skipped("two hung disks of three")? {
-        return Ok(());
+    if let Some(why) = loopfs::unavailable(base()) {
+        return skip(&why);
     }
     let disks = [LoopFs::create(base(), DISK)?, LoopFs::create(base(), DISK)?];
     let (cluster, _others) = start(&disks).await?;
@@ -198,7 +192,13 @@ async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> 
     let object = state.get_object_id("waits", "Test").await?;
     let term = cluster.status(0).await?.header.term;
 
-    let frozen = [disks[0].freeze()?, disks[1].freeze()?];
+    let follower = disks[1].freeze()?;
+    if !is_timed() {
+        // Two freezes may be seconds apart here, and a leader whose disk hangs alone rightly hands over.
+        state.set(object, "first", "1").await?;
+        wait_until_slow(&cluster, 1).await?;
+    }
+    let frozen = [follower, disks[0].freeze()?];
     let write = tokio::spawn(async move { state.set(object, "key", "1").await });
     let alarm = wait_until_slow(&cluster, 0).await?;
     ensure!(alarm.contains("stays leader"), "{alarm}");
@@ -210,12 +210,9 @@ async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> 
             let seen = (status.header.leader_id, status.header.term);
             ensure!(seen == (1, term), "n{} sees {seen:?}, not term {term}", index + 1);
         }
+        tokio::time::sleep(millis(50)).await;
     }
-    let (code, text) = status(&cluster)?;
-    for node in ["n1", "n2"] {
-        ensure!(text.contains(&format!("alarm {node}: disk-slow: ")), "{text}");
-    }
-    ensure!(code == Some(6), "{code:?} {text}");
+    status_says(&cluster, &["alarm n1: disk-slow: ", "alarm n2: disk-slow: "]).await?;
     ensure!(!write.is_finished(), "two of three disks hang");
     drop(frozen);
     write.await?.context("the write goes on when the disks do")?;
@@ -237,8 +234,8 @@ fn use_inodes_up(disk: &LoopFs, leave: u64) -> anyhow::Result<PathBuf> {
 // A node without inodes stopped, and said that it needed bytes.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Result<()> {
-    if is_skipped("no inodes")? {
-        return Ok(());
+    if let Some(why) = loopfs::unavailable(base()) {
+        return skip(&why);
     }
     let disks =
         [LoopFs::create_for(base(), DISK, INODES)?, LoopFs::create_for(base(), DISK, INODES)?];
@@ -272,13 +269,13 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
         refused.to_string().contains("free inodes on its disk, and its floor is 2,112;"),
         "{refused}"
     );
-    let (code, text) = status(&cluster)?;
-    let named = text.contains("disk-low: ") && text.contains("inodes are free on the disk");
-    ensure!(code == Some(6) && named, "{code:?} {text}");
+    status_says(&cluster, &["disk-low: ", "inodes are free on the disk"]).await?;
     // At full scale more large values than inodes are left: each is a file of the log for a while.
-    for round in 0..scale(2_500, 200) {
-        let key = format!("value-{}", round % 20);
-        state.set(object, &key, large.clone()).await.with_context(|| format!("round {round}"))?;
+    for round in 0..scale(2_500_u32, 40) {
+        // A set of the value that is already there would never reach the log.
+        let (key, mut value) = (format!("value-{}", round % 20), large.clone());
+        value[..4].copy_from_slice(&round.to_le_bytes());
+        state.set(object, &key, value).await.with_context(|| format!("round {round}"))?;
     }
     ensure!(state.delete(object, "value-0").await?, "a value is deleted");
 

@@ -7,11 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Role;
-use holdfast_cluster_tests::{Cluster, Ended, ports, serve_until_end};
+use holdfast_cluster_tests::{Cluster, Ended, HANG, ports, serve_until_end, without_elections};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
-
-/// A refusal comes at once, or when the leader has been asked; far above what it takes.
-const REFUSED_WITHIN: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_directory_under_an_old_id_is_refused() -> anyhow::Result<()> {
@@ -87,12 +84,13 @@ async fn a_directory_of_another_cluster_is_refused() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_process_on_one_directory_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
+    let ports = ports::reserve(2)?;
     for index in [cluster.leader().await?, cluster.follower().await?] {
         let pid = cluster.pid(index).context("it runs")?.to_string();
         let ended = serve(&cluster.serve_args(index))?;
         refused(&ended, "data-dir-in-use", 9, &[&pid, "--data-dir"])?;
         // Not even with other ports, or as a new cluster.
-        let ended = serve(&on_other_ports(&cluster.data_dir(index), &["--form"])?)?;
+        let ended = serve(&on_other_ports(&ports, &cluster.data_dir(index), &["--form"]))?;
         refused(&ended, "data-dir-in-use", 9, &[&pid])?;
     }
     cluster.written_everywhere().await?;
@@ -102,6 +100,7 @@ async fn a_second_process_on_one_directory_is_refused() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copied_directory_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
+    let ports = ports::reserve(2)?;
     let follower = cluster.follower().await?;
     let copy = cluster.dir().join("copy");
     // First beside the running original, then of a stopped one: the node sees it either way.
@@ -110,7 +109,7 @@ async fn a_copied_directory_is_refused() -> anyhow::Result<()> {
             cluster.kill(follower);
         }
         copy_node(&cluster, follower, &copy)?;
-        let ended = serve(&on_other_ports(&copy, &[])?)?;
+        let ended = serve(&on_other_ports(&ports, &copy, &[]))?;
         refused(&ended, "copied-directory", 8, &["--moved", "--join"])?;
         std::fs::remove_dir_all(&copy)?;
     }
@@ -122,6 +121,7 @@ async fn a_copied_directory_is_refused() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_started_as_moved_beside_its_original_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
+    let ports = ports::reserve(2)?;
     for (name, index) in
         [("of-a-follower", cluster.follower().await?), ("of-the-leader", cluster.leader().await?)]
     {
@@ -129,7 +129,7 @@ async fn a_copy_started_as_moved_beside_its_original_is_refused() -> anyhow::Res
         copy_node(&cluster, index, &copy)?;
         // Whatever it is told, and however often.
         for more in [&["--moved"][..], &[], &["--moved"]] {
-            let ended = serve(&on_other_ports(&copy, more)?)?;
+            let ended = serve(&on_other_ports(&ports, &copy, more))?;
             // It lacks something already, or its original is found alive.
             let is_outdated = ended.stderr.contains("error[outdated-directory]");
             let code = if is_outdated { "outdated-directory" } else { "copied-directory" };
@@ -141,6 +141,9 @@ async fn a_copy_started_as_moved_beside_its_original_is_refused() -> anyhow::Res
         ensure!(place.is_some(), "the original is not at {endpoint} any more: {members:?}");
         cluster.written_everywhere().await?;
         // The original is none the worse for it.
+        if cluster.leader().await? == index {
+            cluster.client().cluster().move_lead(None).await?;
+        }
         cluster.kill(index);
         cluster.start_node(index)?;
         cluster.settled().await?;
@@ -208,13 +211,14 @@ async fn a_node_without_others_goes_on_in_a_moved_directory() -> anyhow::Result<
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_came_back_on_other_ports_is_found_there() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
+    let ports = ports::reserve(2)?;
     let follower = cluster.follower().await?;
     cluster.kill(follower);
     let dir = cluster.data_dir(follower);
     let moved_to = cluster.dir().join("renamed");
     // A rename keeps the inode: nothing needs to be said.
     std::fs::rename(&dir, &moved_to)?;
-    let args = on_other_ports(&moved_to, &[])?;
+    let args = on_other_ports(&ports, &moved_to, &[]);
     found_where_it_is_now(&cluster, args).await?;
     // Back where it was.
     std::fs::rename(&moved_to, &dir)?;
@@ -226,9 +230,10 @@ async fn a_node_that_came_back_on_other_ports_is_found_there() -> anyhow::Result
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_came_back_on_another_client_port_is_no_copy() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
+    let ports = ports::reserve(2)?;
     let follower = cluster.follower().await?;
     cluster.kill(follower);
-    let mut args = on_other_ports(&cluster.data_dir(follower), &[])?;
+    let mut args = on_other_ports(&ports, &cluster.data_dir(follower), &[]);
     *argument(&mut args, "--peer-addr") = cluster.peer_endpoint(follower);
     found_where_it_is_now(&cluster, args).await?;
     cluster.start_node(follower)?;
@@ -236,12 +241,12 @@ async fn a_node_that_came_back_on_another_client_port_is_no_copy() -> anyhow::Re
     cluster.finish().await
 }
 
-/// Starts a node with these arguments, waits until the members know its client endpoint and the
-/// leader hears from it, and kills it.
+/// Starts a node with these arguments, waits until the members know its client endpoint and a
+/// write reaches it, and kills it.
 async fn found_where_it_is_now(cluster: &Cluster, mut args: Vec<String>) -> anyhow::Result<()> {
     let endpoint = argument(&mut args, "--client-addr").clone();
     let log = cluster.dir().join("elsewhere.log");
-    let mut node = holdfast_cluster_tests::NodeProcess::new(args, Vec::new(), &log)?;
+    let mut node = holdfast_cluster_tests::NodeProcess::new(args, without_elections(), &log)?;
     node.start()?;
     cluster
         .wait("the members know the new address", async || {
@@ -251,6 +256,13 @@ async fn found_where_it_is_now(cluster: &Cluster, mut args: Vec<String>) -> anyh
             (voter && silent.is_none_or(|s| s < Duration::from_secs(1))).then_some(())
         })
         .await?;
+    let client = cluster.client();
+    let object = client.state().get_object_id("elsewhere", "test").await?;
+    let revision = client.state().set(object, "key", "1").await?.revision;
+    let has_it = async || {
+        (client.cluster().status(&endpoint).await.ok()?.header.revision >= revision).then_some(())
+    };
+    cluster.wait("a write reaches it there", has_it).await?;
     node.check()?;
     node.kill();
     Ok(())
@@ -265,12 +277,11 @@ fn argument<'a>(args: &'a mut [String], flag: &str) -> &'a mut String {
 /// Runs a node that is to be refused.
 fn serve(args: &[String]) -> anyhow::Result<Ended> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    serve_until_end(&args, &[], REFUSED_WITHIN)
+    serve_until_end(&args, &[], HANG)
 }
 
-/// The arguments of a node on that directory, and on ports of its own.
-fn on_other_ports(dir: &Path, more: &[&str]) -> anyhow::Result<Vec<String>> {
-    let ports = ports::reserve(2)?;
+/// The arguments of a node on that directory, and on these two ports.
+fn on_other_ports(ports: &[ports::Port], dir: &Path, more: &[&str]) -> Vec<String> {
     let mut args: Vec<String> = [
         "serve",
         "--data-dir",
@@ -283,7 +294,7 @@ fn on_other_ports(dir: &Path, more: &[&str]) -> anyhow::Result<Vec<String>> {
     .map(str::to_owned)
     .to_vec();
     args.extend(more.iter().map(|arg| (*arg).to_owned()));
-    Ok(args)
+    args
 }
 
 /// Whether it ended with that error and exit code, in three parts, naming what it should.

@@ -1,11 +1,8 @@
 //! A copy of a write that arrives late, when the write has long been answered, does nothing.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, Flow, Options, Proxy, millis, wait_for};
+use holdfast_cluster_tests::{Cluster, Flow, HANG, Options, Proxy, millis, wait_for};
 
-const WAIT_MAX: Duration = Duration::from_secs(30);
 /// So large that a proxy which holds as many bytes holds the whole request.
 const VALUE: [u8; 8192] = [7; 8192];
 
@@ -22,8 +19,8 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
     let hedging = cluster.client_with(|config| {
         config.endpoints = vec![to_leader.address(), to_follower.address()];
         config.attempt_timeout = millis(200);
-        config.keepalive_interval = WAIT_MAX;
-        config.keepalive_timeout = WAIT_MAX;
+        config.keepalive_interval = HANG;
+        config.keepalive_timeout = HANG;
     });
     let object = hedging.state().get_object_id("late", "copy").await?;
     hedging.state().set(object, "key", VALUE).await?;
@@ -36,7 +33,7 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
     to_follower.stall();
     let state = hedging.state();
     let write = tokio::spawn(async move { state.set(object, "key", VALUE).await });
-    wait_for("the second copy is held, and the first answered", WAIT_MAX, || async {
+    wait_for("the second copy is held, and the first answered", HANG, || async {
         let are_there = to_follower.held_up() >= VALUE.len() && to_leader.held_down() > 0;
         are_there.then_some(())
     })
@@ -53,7 +50,7 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
     let other = cluster.client();
     other.state().set(object, "key", "another session's").await?;
     to_follower.up(Flow::Pass);
-    wait_for("the late copy is answered", WAIT_MAX, || async {
+    wait_for("the late copy is answered", HANG, || async {
         (to_follower.held_up() == 0 && to_follower.held_down() > 0).then_some(())
     })
     .await?;

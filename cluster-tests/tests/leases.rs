@@ -9,39 +9,34 @@ use holdfast_client::{
     BootTime, Claimed, Client, Fence, Instance, LeaseHolder, Loss, Opened, OpenedLease,
 };
 use holdfast_cluster_tests::{
-    Cluster, Event, Options, Percentiles, Proxy, StandIn, StandInOptions, bound, millis, report,
-    scale, wait_for,
+    Cluster, Event, HANG, Options, Percentiles, Proxy, StandIn, StandInOptions, bound, is_timed,
+    lasting, millis, report, scale, timed, wait_for,
 };
 
-/// A waiting master tries as often.
-const CLAIM_EVERY: Duration = millis(50);
 /// How much later than the end of its lease everything of a dead master may be in other hands.
 const TAKE_OVER_MAX: Duration = millis(350);
-/// Ends a test that hangs.
-const WAIT_MAX: Duration = Duration::from_secs(30);
 /// A lease that no test outlives.
 const LONG: Duration = Duration::from_secs(600);
 
 // M4 M7 C4 C5 C6
 #[tokio::test(flavor = "multi_thread")]
 async fn heir_of_a_killed_master_holds_all_in_time() -> anyhow::Result<()> {
-    const SOURCES: usize = 100;
-    const TTL: Duration = Duration::from_secs(3);
+    let count = timed(100, 10);
+    let ttl = lasting(Duration::from_secs(3));
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
-    let sources = sources(&client, SOURCES).await?;
+    let sources = sources(&client, count).await?;
     let mut fences: BTreeMap<i64, u64> = BTreeMap::new();
     let mut took = Vec::new();
     for round in 0..scale(20, 2) {
-        let options =
-            StandInOptions { ttl: TTL, sources: sources.clone(), ..stand_in(&cluster, round) };
+        let options = StandInOptions { ttl, sources: sources.clone(), ..stand_in(&cluster, round) };
         let mut owner = StandIn::start(&options)?;
-        owner.next("all granted", WAIT_MAX, all_granted).await?;
+        owner.next("all granted", HANG, all_granted).await?;
         rise(&mut fences, grants_of(owner.seen()))?;
         let heir = heir(&client, "heir", LONG).await?;
         let claims = claim_all(&heir, &sources);
         let kill = async {
-            owner.next("renewed", WAIT_MAX, renewed).await?;
+            owner.next("renewed", HANG, renewed).await?;
             // Anywhere before the next renewal, which comes a third of the ttl after the last.
             tokio::time::sleep(millis(rand::random_range(0..800))).await;
             owner.kill_and_hear().await;
@@ -52,13 +47,14 @@ async fn heir_of_a_killed_master_holds_all_in_time() -> anyhow::Result<()> {
         rise(&mut fences, grants.iter().map(|grant| (grant.source, grant.token)))?;
         took.push(Duration::from_micros(at_us - last_renewal_us));
         let freed = heir.close().await?;
-        ensure!(usize::try_from(freed)? == SOURCES, "{freed} claims were freed");
+        ensure!(usize::try_from(freed)? == count, "{freed} claims were freed");
     }
     let took = Percentiles::of(took);
-    report("kill -9 of a master, 3 s lease, 100 sources: last renewal to all held", &took);
-    let most = TTL + bound(TAKE_OVER_MAX);
+    let master = format!("a master, {} s lease, {count} sources", ttl.as_secs());
+    report(&format!("kill -9 of {master}: last renewal to all held"), &took);
+    let most = ttl + bound(TAKE_OVER_MAX);
     ensure!(took.worst() <= most, "{took}, at most {most:?}");
-    ensure!(took.best() >= TTL, "{took}: the lease was cut short");
+    ensure!(took.best() >= ttl, "{took}: the lease was cut short");
     cluster.finish().await
 }
 
@@ -76,7 +72,7 @@ async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
             ..stand_in(&cluster, round)
         };
         let mut owner = StandIn::start(&options)?;
-        owner.next("a write", WAIT_MAX, |event| wrote(event).filter(|w| w.2 == "ok")).await?;
+        owner.next("a write", HANG, |event| wrote(event).filter(|w| w.2 == "ok")).await?;
         let old = grants_of(owner.seen()).pop().context("it wrote under a fence")?;
         let heir = heir(&client, &format!("heir-{round}"), LONG).await?;
         owner.pause()?;
@@ -91,8 +87,8 @@ async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
             .await;
         let resumed_us = now_us();
         owner.resume()?;
-        owner.next("its loss", WAIT_MAX, lost).await?;
-        let stale = owner.next("a stale write", WAIT_MAX, stale_write).await?;
+        owner.next("its loss", HANG, lost).await?;
+        let stale = owner.next("a stale write", HANG, stale_write).await?;
         ensure!(stale == "STALE_FENCE", "a write under the old fence: {stale}");
         let calls: Vec<(u64, u64, String)> = owner.seen().iter().filter_map(wrote).collect();
         let after: Vec<_> = calls.iter().filter(|call| call.0 >= resumed_us).collect();
@@ -113,7 +109,7 @@ async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
 // M5 C4
 #[tokio::test(flavor = "multi_thread")]
 async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
-    const TTL: Duration = Duration::from_secs(2);
+    let ttl = lasting(Duration::from_secs(2));
     let options = Options { hide_endpoints: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let client = cluster.client();
@@ -124,12 +120,12 @@ async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         let proxies = proxies(&cluster).await?;
         let options = StandInOptions {
             endpoints: addresses(&proxies),
-            ttl: TTL,
+            ttl,
             sources: sources.clone(),
             ..stand_in(&cluster, round)
         };
         let mut owner = StandIn::start(&options)?;
-        owner.next("all granted", WAIT_MAX, all_granted).await?;
+        owner.next("all granted", HANG, all_granted).await?;
         let heir = heir(&client, &format!("heir-{round}"), LONG).await?;
         tokio::time::sleep(millis(rand::random_range(0..600))).await;
         for proxy in &proxies {
@@ -137,14 +133,18 @@ async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
             if round % 2 == 0 { proxy.cut().await? } else { proxy.stall() }
         }
         let (lost_us, grants) =
-            tokio::try_join!(owner.next("its loss", WAIT_MAX, lost), claim_all(&heir, &sources))?;
+            tokio::try_join!(owner.next("its loss", HANG, lost), claim_all(&heir, &sources))?;
         let grant = grants.first().context("no grant")?;
+        // The end that the holder counted for itself. How soon a timer tells it depends on the machine.
+        let counted = u64::try_from((ttl - ttl / 100 - millis(10)).as_micros())?;
+        let until_us = owner.last_renewal_us().context("it was renewed")? + counted;
+        ensure!(until_us < grant.at_us, "round {round}: it was live at its heir's grant");
         ensure!(
-            lost_us < grant.at_us,
+            lost_us < grant.at_us || !is_timed(),
             "round {round}: told {} µs after its heir had the grant",
             lost_us - grant.at_us
         );
-        leads.push(Duration::from_micros(grant.at_us - lost_us));
+        leads.push(Duration::from_micros(grant.at_us.saturating_sub(lost_us)));
         heir.close().await?;
     }
     report(
@@ -166,12 +166,14 @@ async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
     let proxy = Proxy::start(&cluster.endpoint(cluster.follower().await?)).await?;
     let patient = cluster.client_with(|config| {
         config.endpoints = vec![proxy.address()];
-        config.attempt_timeout = WAIT_MAX;
-        config.keepalive_interval = WAIT_MAX;
-        config.keepalive_timeout = WAIT_MAX;
+        config.attempt_timeout = HANG;
+        config.keepalive_interval = HANG;
+        config.keepalive_timeout = HANG;
     });
-    let opened =
-        patient.masters().open_lease("late", &Instance::random(), Duration::from_secs(1)).await?;
+    let opened = patient
+        .masters()
+        .open_lease("late", &Instance::random(), lasting(Duration::from_secs(1)))
+        .await?;
     let OpenedLease::Granted(lease) = opened else { bail!("{opened:?}") };
     let claimed = patient.change_sources().claim(lease.id, source).await?;
     let Claimed::Granted { token } = claimed else { bail!("{claimed:?}") };
@@ -179,8 +181,7 @@ async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
     proxy.up(holdfast_cluster_tests::Flow::Stall);
     let masters = patient.masters();
     let renewal = tokio::spawn(async move { masters.keep_alive(lease.id).await });
-    wait_for("the renewal is held", WAIT_MAX, || async { (proxy.held_up() > 0).then_some(()) })
-        .await?;
+    wait_for("the renewal is held", HANG, || async { (proxy.held_up() > 0).then_some(()) }).await?;
     let heir = heir(&client, "heir", LONG).await?;
     let grant = claim_all(&heir, &[source]).await?.pop().context("no grant")?;
     ensure!(token < grant.token, "the fence went from {token} to {}", grant.token);
@@ -202,7 +203,7 @@ async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
 // M3 M5
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
-    const TTL: Duration = Duration::from_secs(1);
+    let ttl = lasting(Duration::from_secs(1));
     let options = Options { hide_endpoints: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let client = cluster.client();
@@ -211,15 +212,15 @@ async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
         let source = client.change_sources().find_id(name).await?;
         let proxies = proxies(&cluster).await?;
         let behind = cluster.client_with(|config| config.endpoints = addresses(&proxies));
-        let owner = heir(&behind, name, TTL).await?;
+        let owner = heir(&behind, name, ttl).await?;
         let Claimed::Granted { token } = owner.claim(source).await? else { bail!("not free") };
         for proxy in &proxies {
             let stall = holdfast_cluster_tests::Flow::Stall;
             if held_up { proxy.up(stall) } else { proxy.down(stall) }
         }
         let held = || proxies.iter().map(|p| p.held_up() + p.held_down()).sum::<usize>();
-        wait_for("something is held", WAIT_MAX, || async { (held() > 0).then_some(()) }).await?;
-        let loss = tokio::time::timeout(WAIT_MAX, owner.lost()).await?;
+        wait_for("something is held", HANG, || async { (held() > 0).then_some(()) }).await?;
+        let loss = tokio::time::timeout(HANG, owner.lost()).await?;
         ensure!(loss == Loss::Expired, "{loss:?}");
         let heir = heir(&client, &format!("heir-{name}"), LONG).await?;
         let grant = claim_all(&heir, &[source]).await?.pop().context("no grant")?;
@@ -227,7 +228,7 @@ async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
         for proxy in &proxies {
             proxy.pass();
         }
-        wait_for("nothing is held", WAIT_MAX, || async { (held() == 0).then_some(()) }).await?;
+        wait_for("nothing is held", HANG, || async { (held() == 0).then_some(()) }).await?;
         // Whatever was let go has been applied before a write that comes after it.
         cluster.written_everywhere().await?;
         ensure!(!owner.is_live(), "a late {name} revived the holder");
@@ -263,7 +264,8 @@ async fn sources(client: &Client, count: usize) -> anyhow::Result<Vec<i64>> {
 }
 
 fn stand_in(cluster: &Cluster, round: usize) -> StandInOptions {
-    StandInOptions::new(&format!("owner-{round}"), cluster.endpoints())
+    let options = StandInOptions::new(&format!("owner-{round}"), cluster.endpoints());
+    StandInOptions { ttl: lasting(options.ttl), ..options }
 }
 
 async fn proxies(cluster: &Cluster) -> anyhow::Result<Vec<Proxy>> {
@@ -292,13 +294,14 @@ struct Grant {
     at_us: u64,
 }
 
-/// Tries all sources every 50 ms until it has them all.
+/// Tries all sources again and again until it has them all.
 async fn claim_all(holder: &LeaseHolder, sources: &[i64]) -> anyhow::Result<Vec<Grant>> {
+    let every = millis(timed(50, 200));
     let mut wanted = sources.to_vec();
     let mut grants = Vec::new();
     // At any phase of the owner's renewals, which come a third of its ttl apart.
-    let phase = CLAIM_EVERY.mul_f64(rand::random_range(0.0..1.0));
-    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + phase, CLAIM_EVERY);
+    let phase = every.mul_f64(rand::random_range(0.0..1.0));
+    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + phase, every);
     let claim = async |source: i64| {
         let claimed = holder.claim(source).await?;
         Ok::<_, anyhow::Error>((source, claimed, now_us()))
@@ -316,7 +319,7 @@ async fn claim_all(holder: &LeaseHolder, sources: &[i64]) -> anyhow::Result<Vec<
         }
         anyhow::Ok(())
     };
-    tokio::time::timeout(WAIT_MAX, work).await.context("the heir gets what it wants")??;
+    tokio::time::timeout(HANG, work).await.context("the heir gets what it wants")??;
     Ok(grants)
 }
 

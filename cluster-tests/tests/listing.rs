@@ -2,14 +2,13 @@
 //! how far it came; it is never of two revisions.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, poll};
 use holdfast_client::ClientConfig;
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Listed, Object, Store as _};
-use holdfast_cluster_tests::Cluster;
+use holdfast_cluster_tests::{Cluster, HANG, Options, timed};
 
 use crate::object_store::reads;
 
@@ -20,11 +19,17 @@ const SAVED_AT_ONCE: usize = 100;
 const METADATA_ENTRIES: usize = 7;
 const METADATA_VALUE_BYTES: usize = 1000;
 
-/// A cluster, a store on it, and the ids of what is there.
-async fn filled() -> anyhow::Result<(Cluster, ClusterStore, Vec<Id>)> {
-    let cluster = Cluster::start_three().await?;
+/// A cluster, a store on it, the node that the store asks, and the ids of what is there.
+///
+/// That node is the leader in a timed run. Otherwise it is a follower, so that no election is needed, and none
+/// can move the store to another node.
+async fn filled() -> anyhow::Result<(Cluster, ClusterStore, usize, Vec<Id>)> {
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
+    let asked = timed(cluster.leader().await?, cluster.follower().await?);
     let mut config = ClientConfig::new(cluster.endpoints());
-    config.call_timeout = Duration::from_secs(60);
+    config.endpoints.rotate_left(asked);
+    (config.call_timeout, config.connect_timeout) = (HANG, HANG);
+    (config.attempt_timeout, config.keepalive_timeout) = (HANG, HANG);
     let store = ClusterStore::new(config);
     let object = |class: &str| {
         let mut object = Object::new(class, b"".to_vec());
@@ -40,20 +45,20 @@ async fn filled() -> anyhow::Result<(Cluster, ClusterStore, Vec<Id>)> {
     }
     let ids = store.list(&Filter::default()).await?;
     ensure!(ids.len() == COUNT, "{} objects", ids.len());
-    Ok((cluster, store, ids))
+    Ok((cluster, store, asked, ids))
 }
 
 type Records<'a> = BoxStream<'a, Result<Listed, Error>>;
 
-/// Begins a listing at the leader, and kills that behind the first record.
+/// Begins a listing at the node `asked`, and kills that node after the first record.
 async fn killed_midway<'a>(
     cluster: &Cluster,
     store: &'a ClusterStore,
+    asked: usize,
 ) -> anyhow::Result<(Listed, Records<'a>)> {
-    let leader = cluster.leader().await?;
     let mut records = store.records(Filter::default());
     let first = records.next().await.context("a record")??;
-    cluster.kill(leader);
+    cluster.kill(asked);
     Ok((first, records))
 }
 
@@ -64,14 +69,13 @@ fn of(first: Listed, rest: Vec<Listed>) -> impl Iterator<Item = Id> {
 // P6
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_outlives_its_node_before_the_first_record() -> anyhow::Result<()> {
-    let (cluster, store, ids) = filled().await?;
-    // The client asks the leader, which has the request and does not answer.
-    let leader = cluster.leader().await?;
-    cluster.pause(leader)?;
+    let (cluster, store, asked, ids) = filled().await?;
+    // The node has the request and does not answer.
+    cluster.pause(asked)?;
     let mut records = store.records(Filter::default());
     let mut first = records.next();
     ensure!(poll!(&mut first).is_pending(), "a node that stands still has answered");
-    cluster.kill(leader);
+    cluster.kill(asked);
     let first = first.await.context("a record")??;
     let rest: Vec<Listed> = records.try_collect().await?;
     ensure!(of(first, rest).eq(ids), "other ids");
@@ -81,8 +85,8 @@ async fn listing_outlives_its_node_before_the_first_record() -> anyhow::Result<(
 // P2 P6
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::Result<()> {
-    let (cluster, store, ids) = filled().await?;
-    let (first, rest) = killed_midway(&cluster, &store).await?;
+    let (cluster, store, asked, ids) = filled().await?;
+    let (first, rest) = killed_midway(&cluster, &store, asked).await?;
     let before = reads(&cluster).await?;
     let rest: Vec<Listed> = rest.try_collect().await?;
     ensure!(reads(&cluster).await? > before, "no other node was asked: the listing did not break");
@@ -93,8 +97,8 @@ async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::R
 // P2 P6: what was handed out cannot be taken back, and the rest is not there any more as it was.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_says_how_far_it_came_if_the_store_has_changed() -> anyhow::Result<()> {
-    let (cluster, store, ids) = filled().await?;
-    let (first, mut rest) = killed_midway(&cluster, &store).await?;
+    let (cluster, store, asked, ids) = filled().await?;
+    let (first, mut rest) = killed_midway(&cluster, &store, asked).await?;
     store.save(&Object::new("Late", b"".to_vec())).await?;
     let mut listed = vec![first.id];
     let error = loop {

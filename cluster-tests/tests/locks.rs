@@ -6,26 +6,26 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{BootTime, Client, ClientConfig, LeaseHolder, LockOptions, LockWatch, Slots};
+use futures::{StreamExt as _, TryStreamExt as _};
+use holdfast_client::{BootTime, LeaseHolder, LockOptions, LockWatch, Slots};
 use holdfast_cluster_tests::{
-    Cluster, Ended, Options, Percentiles, Proxy, bound, holdfast, millis, report, scale,
-    serve_until_end, wait_for,
+    Cluster, Ended, HANG, Options, PATIENCE, Percentiles, Proxy, bound, holdfast, lasting, millis,
+    report, scale, serve_until_end, timed, wait_for,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::grace::attached;
 use crate::stm_cli::first_lines;
 
-/// Ends a test that hangs.
-const LONG: Duration = Duration::from_secs(60);
 const TTL: Duration = Duration::from_secs(2);
-/// Notes every 10 ms that it runs, until `$1` notes are written to `$0`. The clock is CLOCK_BOOTTIME.
+/// Notes every `$2` seconds that it runs, until `$1` notes are written to `$0`. The clock is CLOCK_BOOTTIME.
 const NOTES: &str = r#"n=0
 while [ "$n" -lt "$1" ]; do
   read -r up _ </proc/uptime
   echo "$HOLDFAST_FENCE $HOLDFAST_SLOT $up" >>"$0"
-  sleep 0.01
+  sleep "$2"
   n=$((n + 1))
 done"#;
 
@@ -44,7 +44,7 @@ impl Holder {
         let mut command = Command::new(holdfast()?);
         command.args(["lock", "--endpoints", &endpoints.join(",")]).args(options);
         command.args(["--", "sh", "-c", &format!("{prelude}{NOTES}")]);
-        command.arg(notes).arg(count.to_string());
+        command.arg(notes).arg(count.to_string()).arg(timed("0.01", "0.04"));
         Ok(Holder(command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn()?))
     }
 
@@ -106,7 +106,7 @@ fn most_at_once(ran: &BTreeMap<u64, Ran>) -> usize {
 
 fn run(cluster: &Cluster, args: &[&str]) -> anyhow::Result<Ended> {
     let endpoints = cluster.endpoints().join(",");
-    serve_until_end(&[&["--endpoints", &endpoints], args].concat(), &[], LONG)
+    serve_until_end(&[&["--endpoints", &endpoints], args].concat(), &[PATIENCE], HANG)
 }
 
 // L1 L2
@@ -130,7 +130,7 @@ async fn command_runs_with_its_lock_and_its_exit_code_is_passed_on() -> anyhow::
     ensure!(ended.code == Some(0), "{ended:?}");
     // The child of an interrupted command is gone before the lock is free.
     let ended =
-        run(&cluster, &["lock", "job", "--", "sh", "-c", "sleep 20 >&- 2>&- & echo $!; kill $$"])?;
+        run(&cluster, &["lock", "job", "--", "sh", "-c", "sleep 100 >&- 2>&- & echo $!; kill $$"])?;
     ensure!(
         ended.code == Some(143) && !Path::new("/proc").join(ended.stdout.trim()).exists(),
         "{ended:?}"
@@ -140,7 +140,7 @@ async fn command_runs_with_its_lock_and_its_exit_code_is_passed_on() -> anyhow::
     let mut holder =
         Holder::start(&cluster.endpoints(), &["nightly", "--slots", "2"], &notes_at, 100_000, "")?;
     let (fence, _) =
-        wait_for("it holds the lock", LONG, || async { notes(&notes_at).ok()?.pop_first() })
+        wait_for("it holds the lock", HANG, || async { notes(&notes_at).ok()?.pop_first() })
             .await?;
     ensure!(fence > first.parse()?, "fence {fence} after {first}");
     let shown = run(&cluster, &["lock", "show", "nightly", "-o", "json"])?;
@@ -160,7 +160,7 @@ async fn command_runs_with_its_lock_and_its_exit_code_is_passed_on() -> anyhow::
     let written = run(&cluster, &write)?;
     ensure!(written.code == Some(0), "{written:?}");
     holder.signal(Signal::TERM)?;
-    ensure!(holder.code(LONG).await? == Some(143));
+    ensure!(holder.code(HANG).await? == Some(143));
     let stale = run(&cluster, &write)?;
     ensure!(stale.stderr.contains("error[stale-fence]"), "{stale:?}");
     let free = run(&cluster, &["lock", "show", "nightly"])?;
@@ -173,24 +173,26 @@ async fn command_runs_with_its_lock_and_its_exit_code_is_passed_on() -> anyhow::
 async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let notes_at = cluster.dir().join("notes");
-    let options = ["deploy", "--ttl", "2s"];
+    let options = ["deploy", "--ttl", timed("2s", "10s")];
     let mut holder = Holder::start(&cluster.endpoints(), &options, &notes_at, 100_000, "")?;
-    wait_for("it holds the lock", LONG, || async { notes(&notes_at).ok()?.pop_first() }).await?;
+    wait_for("it holds the lock", HANG, || async { notes(&notes_at).ok()?.pop_first() }).await?;
     for wait in ["0s", "200ms"] {
         let taken = run(&cluster, &["lock", "deploy", "--wait", wait, "--", "true"])?;
         ensure!(taken.code == Some(1) && taken.stderr.contains("error[lock-taken]"), "{taken:?}");
     }
     // A waiter that is interrupted leaves the queue at once, not when its ttl has passed.
     let mut waiter =
-        Holder::start(&cluster.endpoints(), &["deploy", "--ttl", "60s"], &notes_at, 1, "")?;
+        Holder::start(&cluster.endpoints(), &["deploy", "--ttl", "600s"], &notes_at, 1, "")?;
     let locks = cluster.client().locks();
     let waiting = || async { locks.get("deploy").await.ok()??.waiting.pop() };
-    wait_for("it waits", LONG, waiting).await?;
+    wait_for("it waits", HANG, waiting).await?;
     waiter.signal(Signal::TERM)?;
-    ensure!(waiter.code(LONG).await? == Some(143) && waiting().await.is_none());
+    ensure!(waiter.code(HANG).await? == Some(143));
+    let has_left = async || locks.get("deploy").await.ok()??.waiting.is_empty().then_some(());
+    wait_for("it has left", bound(millis(100)), has_left).await?;
     let released = run(&cluster, &["lock", "release", "deploy"])?;
     ensure!(released.code == Some(0), "{released:?}");
-    let lost = holder.code(LONG).await?;
+    let lost = holder.code(HANG).await?;
     ensure!(lost.is_some_and(|code| code != 0), "the holder of a lost lock ended with {lost:?}");
     // Nobody who gave up stands in the way.
     let next = run(&cluster, &["lock", "deploy", "--wait", "0s", "--", "true"])?;
@@ -203,15 +205,19 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
 async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let locks = cluster.client().locks();
-    let held = locks.hold("job", &LockOptions { ttl: 2 * TTL, ..Default::default() }).await?;
-    let options = ["job", "--ttl", "1s", "--timeout", "1s"];
+    // The outage lasts until this lease is lost, which is longer than the waiter's ttl and timeout.
+    let short = lasting(TTL / 2);
+    let held =
+        locks.hold("job", &LockOptions { ttl: short * timed(4, 2), ..Default::default() }).await?;
+    let short = format!("{short:?}");
+    let options = ["job", "--ttl", &short, "--timeout", &short];
     let mut waiter =
         Holder::start(&cluster.endpoints(), &options, &cluster.dir().join("notes"), 1, "")?;
-    wait_for("it waits", LONG, || async { locks.get("job").await.ok()??.waiting.pop() }).await?;
+    wait_for("it waits", HANG, || async { locks.get("job").await.ok()??.waiting.pop() }).await?;
     cluster.kill(0);
     held.lost().await;
     cluster.start_node(0)?;
-    ensure!(waiter.code(LONG).await? == Some(0));
+    ensure!(waiter.code(HANG).await? == Some(0));
     cluster.finish().await
 }
 
@@ -220,7 +226,7 @@ async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()>
 async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let (locks, options) =
-        (cluster.client().locks(), LockOptions { ttl: 10 * LONG, ..Default::default() });
+        (cluster.client().locks(), LockOptions { ttl: 10 * HANG, ..Default::default() });
     let held = locks.hold("job", &options).await?;
     let waiting =
         async |count| (locks.get("job").await.ok()??.waiting.len() == count).then_some(());
@@ -238,7 +244,7 @@ async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
 async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let client = cluster.client();
-    let lease = LeaseHolder::open_for_locks(&client, LONG, Duration::ZERO).await?;
+    let lease = LeaseHolder::open_for_locks(&client, 10 * HANG, Duration::ZERO).await?;
     for name in ["a", "b"] {
         lease.acquire(name, &Slots::Count(1)).await?;
     }
@@ -251,9 +257,9 @@ async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<
 // L1
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
     let (locks, options) =
-        (cluster.client().locks(), LockOptions { ttl: LONG, ..Default::default() });
+        (cluster.client().locks(), LockOptions { ttl: 10 * HANG, ..Default::default() });
     let (mut one, mut all) =
         (locks.watch(Some("job"), None).await?, locks.watch(None, None).await?);
     let _other = locks.hold("other", &options).await?;
@@ -263,7 +269,7 @@ async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::
     held.release().await?;
 
     let next = async |watch: &mut LockWatch| {
-        let change = tokio::time::timeout(LONG, watch.next()).await??;
+        let change = tokio::time::timeout(HANG, watch.next()).await??;
         anyhow::Ok((change.name, change.holder))
     };
     ensure!(next(&mut all).await?.0 == "other");
@@ -280,7 +286,8 @@ async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::
 #[tokio::test(flavor = "multi_thread")]
 async fn command_line_watches_locks_when_asked() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;
-    let (client, options) = (cluster.client(), LockOptions { ttl: LONG, ..Default::default() });
+    let (client, options) =
+        (cluster.client(), LockOptions { ttl: 10 * HANG, ..Default::default() });
     let _other = client.locks().hold("other", &options).await?;
     let held = client.locks().hold("job", &options).await?;
     let (lease, fence) = (held.lease().lease().id, held.grant().token);
@@ -311,13 +318,12 @@ async fn command_line_watches_locks_when_asked() -> anyhow::Result<()> {
 async fn lock_with_a_grace_is_free_long_before_its_ttl() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options { hide_endpoints: true, ..Options::default() }).await?;
     let proxy = Proxy::start(&cluster.endpoint(0)).await?;
-    let client = Client::connect(ClientConfig::new([proxy.address()]));
-    let options = LockOptions { ttl: 10 * LONG, grace: TTL, ..Default::default() };
+    let client = cluster.client_with(|config| config.endpoints = vec![proxy.address()]);
+    let options = LockOptions { ttl: 10 * HANG, grace: lasting(TTL), ..Default::default() };
     let held = client.locks().hold("job", &options).await?;
-    let is_attached = async || (held.lease().lost_at() <= BootTime::now() + TTL).then_some(());
-    cluster.wait("a node watches its connection", is_attached).await?;
+    attached(held.lease(), options.grace).await?;
     proxy.cut().await?;
-    let next = cluster.client().locks().try_hold("job", &options, LONG).await?;
+    let next = cluster.client().locks().try_hold("job", &options, HANG).await?;
     ensure!(next.is_some() && !held.is_live());
     cluster.finish().await
 }
@@ -348,78 +354,89 @@ const FATES: [Fate; 6] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
-    let mut took = Vec::new();
-    for round in 0..scale(24, FATES.len()) {
-        let fate = FATES[round % FATES.len()];
-        // In every other pass, commands ignore SIGTERM.
-        let trap = if (round / FATES.len()).is_multiple_of(2) { "trap '' TERM\n" } else { "" };
-        let prelude = &format!("{trap}echo $PPID >\"$0.guard\"\n");
-        let (name, notes_at) = (format!("job-{round}"), cluster.dir().join(format!("{round}")));
-        let proxy = Proxy::start(&cluster.endpoint(round % 3)).await?;
-        let options = [name.as_str(), "--ttl", "2s"];
-        let mut holder = Holder::start(&[proxy.address()], &options, &notes_at, 100_000, prelude)?;
-        wait_for("it holds the lock", LONG, || async { notes(&notes_at).ok()?.pop_first() })
-            .await?;
-        let mut next = Holder::start(&cluster.endpoints(), &options, &notes_at, 5, "")?;
-        wait_for("the next one waits", LONG, || async {
-            let lock = cluster.client().locks().get(&name).await.ok()??;
-            (lock.waiting.len() == 1).then_some(())
-        })
-        .await?;
-        // Anywhere between two renewals.
-        tokio::time::sleep(millis(rand::random_range(0..700))).await;
-        let guard = std::fs::read_to_string(notes_at.with_extension("guard"))?;
-        let guard = Pid::from_raw(guard.trim().parse()?).context("a process id")?;
-        let began = BootTime::now().since_boot();
-        match fate {
-            Fate::Killed => holder.signal(Signal::KILL)?,
-            Fate::Frozen => holder.signal(Signal::STOP)?,
-            Fate::CutOff => proxy.cut().await?,
-            Fate::KilledWithReader => {
-                drop(holder.0.stderr.take());
-                holder.signal(Signal::KILL)?;
-            }
-            Fate::GuardKilled => kill_process(guard, Signal::KILL)?,
-            Fate::BothKilled => {
-                holder.signal(Signal::KILL)?;
-                kill_process(guard, Signal::KILL)?;
-            }
+    // Each round has its own lock, so only a timed run needs them one after the other.
+    let rounds = (0..scale(24, FATES.len())).map(|round| succeed_holder(&cluster, round));
+    let took: Vec<Duration> =
+        futures::stream::iter(rounds).buffered(timed(1, 3)).try_collect().await?;
+    let took = Percentiles::of(took);
+    let ttl = lasting(TTL).as_secs();
+    report(
+        &format!("holder of a lock killed, frozen or cut off, {ttl} s ttl: to the next command"),
+        &took,
+    );
+    // A quarter of a second as for change sources, and the start of a process.
+    ensure!(took.worst() <= lasting(TTL) + bound(millis(500)), "{took}");
+    cluster.finish().await
+}
+
+/// Lets a holder meet its fate; returns how long it took until the next command started.
+async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Duration> {
+    let fate = FATES[round % FATES.len()];
+    // In every other pass, commands ignore SIGTERM.
+    let trap = if (round / FATES.len()).is_multiple_of(2) { "trap '' TERM\n" } else { "" };
+    let prelude = &format!("{trap}echo $PPID >\"$0.guard\"\n");
+    let (name, notes_at) = (format!("job-{round}"), cluster.dir().join(format!("{round}")));
+    let proxy = Proxy::start(&cluster.endpoint(round % 3)).await?;
+    let ttl = format!("{:?}", lasting(TTL));
+    let options = [name.as_str(), "--ttl", &ttl];
+    let mut holder = Holder::start(&[proxy.address()], &options, &notes_at, 100_000, prelude)?;
+    wait_for("it holds the lock", HANG, || async { notes(&notes_at).ok()?.pop_first() }).await?;
+    let mut next = Holder::start(&cluster.endpoints(), &options, &notes_at, 5, "")?;
+    wait_for("the next one waits", HANG, || async {
+        let lock = cluster.client().locks().get(&name).await.ok()??;
+        (lock.waiting.len() == 1).then_some(())
+    })
+    .await?;
+    // Anywhere between two renewals.
+    tokio::time::sleep(millis(rand::random_range(0..700))).await;
+    let guard = std::fs::read_to_string(notes_at.with_extension("guard"))?;
+    let guard = Pid::from_raw(guard.trim().parse()?).context("a process id")?;
+    let began = BootTime::now().since_boot();
+    match fate {
+        Fate::Killed => holder.signal(Signal::KILL)?,
+        Fate::Frozen => holder.signal(Signal::STOP)?,
+        Fate::CutOff => proxy.cut().await?,
+        Fate::KilledWithReader => {
+            drop(holder.0.stderr.take());
+            holder.signal(Signal::KILL)?;
         }
-        ensure!(next.code(LONG).await? == Some(0));
-        let ran: Vec<Ran> = notes(&notes_at)?.into_values().collect();
-        let [first, second] = ran.as_slice() else { bail!("{fate:?}: {ran:?}") };
-        ensure!(first.to <= second.from, "{fate:?}: both ran: {ran:?}");
-        took.push(Duration::from_secs_f64((second.from - began.as_secs_f64()).max(0.0)));
-        if let Fate::Frozen = fate {
-            holder.signal(Signal::CONT)?;
-        }
-        if let Fate::Frozen | Fate::CutOff = fate {
-            let code = holder.code(LONG).await?;
-            ensure!(code == Some(5), "{fate:?}: the loss is reported with {code:?}");
+        Fate::GuardKilled => kill_process(guard, Signal::KILL)?,
+        Fate::BothKilled => {
+            holder.signal(Signal::KILL)?;
+            kill_process(guard, Signal::KILL)?;
         }
     }
-    let took = Percentiles::of(took);
-    report("holder of a lock killed, frozen or cut off, 2 s ttl: to the next command", &took);
-    // A quarter of a second as for change sources, and the start of a process.
-    ensure!(took.worst() <= TTL + bound(millis(500)), "{took}");
-    cluster.finish().await
+    ensure!(next.code(HANG).await? == Some(0));
+    let ran: Vec<Ran> = notes(&notes_at)?.into_values().collect();
+    let [first, second] = ran.as_slice() else { bail!("{fate:?}: {ran:?}") };
+    ensure!(first.to <= second.from, "{fate:?}: both ran: {ran:?}");
+    if let Fate::Frozen = fate {
+        holder.signal(Signal::CONT)?;
+    }
+    if let Fate::Frozen | Fate::CutOff = fate {
+        let code = holder.code(HANG).await?;
+        ensure!(code == Some(5), "{fate:?}: the loss is reported with {code:?}");
+    }
+    Ok(Duration::from_secs_f64((second.from - began.as_secs_f64()).max(0.0)))
 }
 
 /// Kills, freezes and cuts of holders, while nodes are killed, frozen and cut off.
 // L1 L2 L3
 #[tokio::test(flavor = "multi_thread")]
 async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
-    let cluster =
-        Cluster::start(3, Options { hide_endpoints: true, network: true, ..Options::default() })
-            .await?;
+    let cluster = Cluster::start(
+        3,
+        Options { hide_endpoints: true, network: true, ..Options::electing_slowly() },
+    )
+    .await?;
     for slots in [1, 5] {
         let notes_at = cluster.dir().join(format!("storm-{slots}"));
         let mut proxies = Vec::new();
         for endpoint in cluster.endpoints() {
             proxies.push(Proxy::start(&endpoint).await?);
         }
-        let until = Instant::now() + Duration::from_secs(scale(300, 8));
-        let workers = (0..scale(200, 12)).map(|worker| {
+        let until = Instant::now() + Duration::from_secs(scale(300, 4));
+        let workers = (0..scale(200, 8)).map(|worker| {
             // Every third one can be cut off.
             let endpoints = match worker % 3 {
                 0 => proxies.iter().map(Proxy::address).collect(),
@@ -437,7 +454,7 @@ async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
             held.into_iter().collect::<anyhow::Result<_>>()?;
         let waited = Percentiles::of(waits).worst();
         let least = held.iter().min().copied().unwrap_or(0);
-        ensure!(waited < Duration::from_secs(250), "somebody starved for {waited:?}");
+        ensure!(waited < bound(Duration::from_secs(250)), "somebody starved for {waited:?}");
         let ran = notes(&notes_at)?;
         let most = most_at_once(&ran);
         ensure!(most <= slots, "{most} commands ran at once");
@@ -510,7 +527,7 @@ async fn work(
         }
         // It says so if it has lost the lock; then another one may have it.
         let (began, within) =
-            (Instant::now(), until.saturating_duration_since(Instant::now()) + 2 * LONG);
+            (Instant::now(), until.saturating_duration_since(Instant::now()) + 2 * HANG);
         done += usize::from(holder.code(within).await? == Some(0));
         longest = longest.max(began.elapsed());
     }

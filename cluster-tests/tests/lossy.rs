@@ -9,12 +9,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::Client;
 use holdfast_client::stm::{CommitError, Key, Store, Value};
-use holdfast_cluster_tests::{Cluster, Options, Proxy, is_full, millis, report, scale};
+use holdfast_cluster_tests::{Cluster, HANG, Options, Proxy, millis, report, scale, wait_for};
 use tokio::sync::watch;
 
 use crate::lossy_calls::LossyCalls;
 
-const CLIENTS: usize = 16;
 /// One in so many commits is of the variable that all clients write.
 const SHARED_IN: usize = 8;
 /// All connections break so often, for so long: longer than the budget of a commit.
@@ -22,7 +21,7 @@ const CUT_EVERY: Duration = millis(600);
 const CUT_FOR: Duration = millis(400);
 /// Longest pause of a client before its next commit, so that some begin while nobody can be reached.
 const PAUSE_MAX: Duration = millis(20);
-/// Ends a test that hangs.
+/// The limit against hangs at full scale.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
 /// What became of one client's commits.
@@ -38,7 +37,7 @@ struct Told {
 // T2 T3 G5
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
-    let commits: usize = scale(10_000, 800);
+    let commits: usize = scale(10_000, 160);
     let options = Options { hide_endpoints: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let (mut losses, mut cuts) = (Vec::new(), Vec::new());
@@ -51,7 +50,9 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
 
     let (over, is_over) = watch::channel(false);
     let cutting = tokio::spawn(cut_now_and_then(cuts, is_over));
-    let clients = (0..CLIENTS).map(|number| {
+    let (enough, is_enough) = watch::channel(false);
+    let mut so_far = Vec::new();
+    let clients = (0..scale(16, 8)).map(|number| {
         let client = cluster.client_with(|config| {
             config.endpoints.clone_from(&endpoints);
             config.endpoints.rotate_left(number % endpoints.len());
@@ -59,38 +60,46 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
             config.call_timeout = CUT_FOR;
             config.attempt_timeout = millis(100);
         });
-        tokio::spawn(commit_often(client, number, commits / CLIENTS))
+        let (tell, told) = watch::channel(Told::default());
+        so_far.push(told);
+        tokio::spawn(commit_often(client, number, tell, is_enough.clone()))
     });
-    let clients = tokio::time::timeout(RUN_MAX, futures::future::join_all(clients)).await;
+    let clients: Vec<_> = clients.collect();
+    let lost = || {
+        losses
+            .iter()
+            .map(LossyCalls::lost)
+            .fold((0, 0), |all, lost| (all.0 + lost.0, all.1 + lost.1))
+    };
+    // Nothing is proved until each kind of trouble has happened. A client that has ended has an error to tell.
+    let happened = wait_for("every kind of trouble happens", scale(RUN_MAX, HANG), || {
+        let sum = so_far.iter().fold(Told::default(), |sum, told| sum.plus(*told.borrow()));
+        let (requests, replies) = lost();
+        let has_happened = sum.own + sum.shared >= commits as u64
+            && requests.min(replies) > commits / 20
+            && sum.busy.min(sum.uncertain).min(sum.conflicts) > 0;
+        let has_ended = clients.iter().any(|client| client.is_finished());
+        std::future::ready((has_happened || has_ended).then_some(()))
+    })
+    .await;
+    enough.send_replace(true);
+    let clients = tokio::time::timeout(HANG, futures::future::join_all(clients)).await;
     over.send_replace(true);
     let cuts = cutting.await??;
 
-    let store = cluster.client().stm();
+    let store = cluster.client().stm().with_budget(HANG);
     let mut sum = Told::default();
     for (number, client) in clients.context("the clients hang")?.into_iter().enumerate() {
         let told = client?.with_context(|| format!("client {number}"))?;
         let version = store.usevar(&own_key(number)?).await?.version();
         ensure!(version == told.own, "client {number}: version {version}, {told:?}");
-        sum = Told {
-            own: sum.own + told.own,
-            shared: sum.shared + told.shared,
-            busy: sum.busy + told.busy,
-            uncertain: sum.uncertain + told.uncertain,
-            conflicts: sum.conflicts + told.conflicts,
-        };
+        sum = sum.plus(told);
     }
     let shared = store.usevar(&shared_key()?).await?;
     ensure!(shared.version() == sum.shared, "version {}, {sum:?}", shared.version());
     ensure!(shared.get::<u64>()? == Some(sum.shared), "lost updates: {shared:?}, {sum:?}");
-    let (requests, replies) = losses
-        .iter()
-        .map(LossyCalls::lost)
-        .fold((0, 0), |all, lost| (all.0 + lost.0, all.1 + lost.1));
-    // Otherwise nothing was proved.
-    ensure!(requests > commits / 20 && replies > commits / 20, "{requests} and {replies} lost");
-    ensure!(sum.busy > 0 && sum.conflicts > 0, "{sum:?}");
-    // Which takes a cut that meets a commit on its way: few do in a short run.
-    ensure!(sum.uncertain > 0 || !is_full(), "{sum:?}");
+    let (requests, replies) = lost();
+    happened.with_context(|| format!("{sum:?}, {requests} requests and {replies} replies lost"))?;
     report(
         "commits through a lossy network",
         format!(
@@ -135,11 +144,18 @@ fn shared_key() -> anyhow::Result<Key> {
     Ok(Key::new("shared")?)
 }
 
-async fn commit_often(client: Client, number: usize, commits: usize) -> anyhow::Result<Told> {
+/// Commits until it is enough, and tells after each commit what has become of all so far.
+async fn commit_often(
+    client: Client,
+    number: usize,
+    tell: watch::Sender<Told>,
+    is_enough: watch::Receiver<bool>,
+) -> anyhow::Result<Told> {
     let store = client.stm();
     let mut told = Told::default();
     let mut own = take(&store, &own_key(number)?).await?;
-    for nth in 1..=commits {
+    for nth in (1..).take_while(|_| !*is_enough.borrow()) {
+        tell.send_replace(told);
         tokio::time::sleep(PAUSE_MAX.mul_f64(rand::random_range(0.0..1.0))).await;
         if nth % SHARED_IN == 0 {
             commit_shared(&store, &mut told).await?;
@@ -191,6 +207,16 @@ async fn take(store: &Store, key: &Key) -> anyhow::Result<Value> {
 }
 
 impl Told {
+    fn plus(self, other: Told) -> Told {
+        Told {
+            own: self.own + other.own,
+            shared: self.shared + other.shared,
+            busy: self.busy + other.busy,
+            uncertain: self.uncertain + other.uncertain,
+            conflicts: self.conflicts + other.conflicts,
+        }
+    }
+
     fn note(&mut self, error: &CommitError) {
         match error {
             CommitError::BusyRetry { .. } => self.busy += 1,

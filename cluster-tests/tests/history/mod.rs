@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::Client;
 use holdfast_cluster_tests::{
-    Cluster, Faults, Options, Percentiles, Record, Recorder, boot_us, bound, millis, recorder,
-    report, scale, wait_for,
+    Cluster, Faults, HANG, Options, Percentiles, Record, Recorder, boot_us, bound, millis,
+    recorder, report, scale, timed, wait_for,
 };
 use holdfast_history::{Answer, Op, Outcome, Rule};
 use tokio::sync::watch;
@@ -39,8 +39,6 @@ const CALL_MAX: Duration = Duration::from_secs(3);
 /// And of one client in so many, which does not even wait for an election.
 const IMPATIENT_IN: usize = 4;
 const IMPATIENT_MAX: Duration = millis(300);
-/// Ends a test that hangs.
-const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The keys that are written first and last, and by whom.
 const BEGIN: &str = "begin";
 const BEGINNER: usize = 200;
@@ -79,9 +77,10 @@ struct Run {
 #[tokio::test(flavor = "multi_thread")]
 async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     // Faults go on for a round, then the cluster is given a moment to recover.
-    let (rounds, round) = scale((40, Duration::from_secs(15)), (3, Duration::from_secs(12)));
+    let (rounds, round) =
+        scale((40, Duration::from_secs(15)), (timed(3, 1), Duration::from_secs(12)));
     let seed = seed()?;
-    let options = Options { hide_endpoints: true, network: true, ..Options::default() };
+    let options = Options { hide_endpoints: true, network: true, ..Options::electing_slowly() };
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let mut faults = Faults::new(cluster.clone(), seed).await?;
     let (mut run, stop) = Run::new(cluster.clone(), "faults", seed, None).await?;
@@ -96,6 +95,15 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
         all.push(to_all);
         clients.check()?;
     }
+    let count = usize::try_from(rounds)?;
+    let is_enough =
+        |record: &Record| record.calls.len() > 500 * count && record.tenures.len() > 10 * count;
+    // A timed run has made that many while the faults went on.
+    let within = timed(Duration::ZERO, HANG);
+    wait_for("there are enough calls and tenures", within, || async {
+        run.recorder.look(is_enough).then_some(())
+    })
+    .await?;
     let record = run.finish(stop, clients).await?;
     cluster.settled().await?;
 
@@ -119,8 +127,6 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     report("random faults: last one mended to every client served", &all);
     ensure!(first.worst() <= bound(PROGRESS_MAX), "{first}");
     ensure!(all.worst() <= bound(ALL_PROGRESS_MAX), "{all}");
-    ensure!(record.calls.len() > 500 * usize::try_from(rounds)?, "too few calls");
-    ensure!(record.tenures.len() > 10 * usize::try_from(rounds)?, "too few tenures");
     cluster.finish().await
 }
 
@@ -148,9 +154,14 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
         }
         let clients = run.start(stale).await?;
         // Long enough for every kind of lie to be told.
-        let told = |record: &Record| record.calls.len() > 400 && record.tenures.len() > 12;
+        let told = |record: &Record| {
+            // Owners die by chance, and one is late only if an heir follows soon.
+            let is_told = lie != Some(Lie::LateOwners)
+                || holdfast_history::check_tenures(&record.tenures).is_err();
+            is_told && record.calls.len() > scale(400, 250) && record.tenures.len() > scale(12, 4)
+        };
         let enough = "there is enough to judge";
-        wait_for(enough, WAIT_MAX, || async { run.recorder.look(told).then_some(()) }).await?;
+        wait_for(enough, HANG, || async { run.recorder.look(told).then_some(()) }).await?;
         cluster.heal();
         let record = run.finish(stop, clients).await?;
         let judged = judge(&record, lie);
@@ -253,7 +264,7 @@ impl Run {
     async fn mark(&self, key: &str, number: usize) -> anyhow::Result<u64> {
         let op = Op::Set { value: key.as_bytes().into() };
         let invoked_us = boot_us();
-        let state = self.client(number).with_timeout(WAIT_MAX).state();
+        let state = self.client(number).with_timeout(HANG).state();
         let outcome = recorder::ask(&state, self.object, key, &op).await;
         self.recorder.call(number, key, op, invoked_us, outcome.clone());
         match outcome {
@@ -272,7 +283,7 @@ impl Run {
         let mended_us = boot_us();
         let before = self.recorder.look(|record| record.calls.len());
         let mut served = BTreeMap::new();
-        wait_for("every client is served again", WAIT_MAX, || {
+        wait_for("every client is served again", HANG, || {
             self.recorder.look(|record| {
                 for call in &record.calls[before..] {
                     if call.client < WRITERS
@@ -324,7 +335,7 @@ impl Clients {
 
 async fn ended(what: &str, tasks: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
     loop {
-        let next = tokio::time::timeout(WAIT_MAX, tasks.join_next()).await;
+        let next = tokio::time::timeout(HANG, tasks.join_next()).await;
         match next.with_context(|| format!("{what} do not end"))? {
             Some(ended) => ended?.with_context(|| format!("one of the {what}"))?,
             None => return Ok(()),

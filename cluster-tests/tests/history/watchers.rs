@@ -2,10 +2,10 @@
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{Change, Client, Error, Event as Seen, Watch, WatchFilter, WatchOptions};
-use holdfast_cluster_tests::boot_us;
+use holdfast_cluster_tests::{HANG, boot_us};
 use holdfast_history::{Event, Sighting, Stream};
 
-use super::{END, Lie, Run, WAIT_MAX};
+use super::{END, Lie, Run};
 
 /// One of so many changes is left out by [`Lie::MissedChanges`].
 const MISSED_IN: usize = 20;
@@ -23,7 +23,7 @@ pub(super) struct Watcher {
 impl Watcher {
     /// One that is told of everything behind a revision.
     pub(super) fn new(run: &Run, number: usize, after: u64) -> Watcher {
-        let client = run.client(number).with_timeout(WAIT_MAX);
+        let client = run.client(number).with_timeout(HANG);
         Watcher { number, client, run: run.clone(), after, events: Vec::new(), seen: 0 }
     }
 

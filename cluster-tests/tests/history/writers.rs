@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_client::State;
-use holdfast_cluster_tests::{boot_us, millis, recorder};
+use holdfast_cluster_tests::{boot_us, millis, recorder, scale};
 use holdfast_history::{Answer, Op, Outcome};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -12,7 +12,7 @@ use super::{Lie, Run};
 
 /// So few that calls on one key meet.
 const KEYS: usize = 6;
-/// Pause between two calls of a client.
+/// Pause between two calls of a client at full scale.
 const PAUSE_MS: std::ops::Range<u64> = 0..30;
 /// A value that everybody writes, in one of so many writes; all others are written once.
 const SAME_IN: u32 = 10;
@@ -67,7 +67,7 @@ impl Writer {
             }
             self.run.recorder.call(self.number, &key, op, invoked_us, outcome);
             let pause = self.random.random_range(PAUSE_MS);
-            tokio::time::sleep(millis(pause)).await;
+            tokio::time::sleep(millis(pause * scale(1, 3))).await;
         }
         Ok(())
     }
