@@ -60,3 +60,4 @@ mod sync_count;
 mod transactions;
 mod trust;
 mod watch;
+mod writers;

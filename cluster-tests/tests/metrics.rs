@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, http};
+use holdfast_cluster_tests::{Cluster, bound, http};
 use holdfast_proto::v1;
 use holdfast_proto::v1::watch_client::WatchClient;
 use tonic::transport::Channel;
@@ -114,14 +114,14 @@ async fn do_something(raw: &mut Raw) -> anyhow::Result<()> {
     }
     raw.get(object, "number").await?;
     ensure!(raw.set(object + 1, "number", b"1").await.is_err(), "there is no such object");
-    let lease = raw.lease("master", 60_000).await?;
+    let lease = raw.lease("master", 600_000).await?;
     let source = raw.source("git").await?;
     raw.claim(source, lease).await?;
     let request = v1::OpenLeaseRequest {
         context: raw.context(),
         name: "heir".to_owned(),
         instance: vec![8; 32],
-        ttl_ms: 60_000,
+        ttl_ms: 600_000,
         ..Default::default()
     };
     let outcome = raw.masters.open_lease(request).await?.into_inner().outcome;
@@ -216,7 +216,10 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
     for other in (0..3).filter(|other| *other != leader) {
         let label = format!("{{node=\"{}\"}}", other + 1);
         let silence = now(&format!("raft_peer_silence_seconds{label}"))?;
-        ensure!((0.0..Duration::from_secs(5).as_secs_f64()).contains(&silence), "{silence} s");
+        ensure!(
+            (0.0..bound(Duration::from_secs(5)).as_secs_f64()).contains(&silence),
+            "{silence} s"
+        );
         ensure!(now(&format!("raft_peer_matched_index{label}"))? > 0.0);
     }
     drop(watched);

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Role};
-use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, bytes_below, report, scale};
+use holdfast_cluster_tests::{
+    Cluster, Options, Percentiles, bound, bytes_below, is_timed, report, scale,
+};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -21,10 +23,11 @@ const STALL_MAX: Duration = Duration::from_millis(50);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_million_keys() -> anyhow::Result<()> {
-    let keys = scale(1_000_000, 50_000);
+    let keys = scale(1_000_000, 1_000);
     // What joins or comes back needs a snapshot, and what is written while it takes that in is
     // several times what is kept otherwise.
-    let args = ["--snapshot-every-entries", "500", "--log-keep-entries", "50"];
+    let (every, keep) = scale(("500", "50"), ("50", "5"));
+    let args = ["--snapshot-every-entries", every, "--log-keep-entries", keep];
     let args = args.map(str::to_owned).to_vec();
     let cluster = Cluster::start(3, Options { args, ..Options::default() }).await?;
     let probe = Probe::start(&cluster, "loads").await?;
@@ -52,16 +55,7 @@ async fn a_million_keys() -> anyhow::Result<()> {
     cluster.settled().await?;
     report(&format!("{of}: a node is killed: start to applying writes"), seconds(began.elapsed()));
 
-    cluster.kill_all();
-    let began = Instant::now();
-    for index in 0..cluster.size() {
-        cluster.start_node(index)?;
-    }
-    cluster.settled().await?;
-    let took = seconds(began.elapsed());
-    report(&format!("{of}: all nodes are killed: start to applying writes"), took);
-    cluster.same_state().await?;
-
+    outgrow_log(&cluster, 0).await?;
     let probe = Probe::start(&cluster, "joins").await?;
     let began = Instant::now();
     let joined = cluster.join()?;
@@ -78,6 +72,14 @@ async fn a_million_keys() -> anyhow::Result<()> {
     cluster.start_node(joined)?;
     let back = format!("{of}: a node comes back {keys} writes behind");
     caught_up(&cluster, joined, began, probe, &back).await?;
+
+    // Last, because it needs elections, and a new leader may send a second snapshot.
+    cluster.kill_all();
+    let began = Instant::now();
+    (0..3).try_for_each(|index| cluster.start_electing(index))?;
+    cluster.settled().await?;
+    let took = seconds(began.elapsed());
+    report(&format!("{of}: all nodes are killed: start to applying writes"), took);
     cluster.finish().await
 }
 
@@ -157,13 +159,15 @@ impl Probe {
         let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
             let mut writes = JoinSet::new();
+            // An unoptimised cluster on a busy machine cannot keep the timed pace.
+            let every = if is_timed() { PROBE_EVERY } else { 20 * PROBE_EVERY };
             let begin = Instant::now();
             for number in 0_u32.. {
                 if stopped.load(Ordering::Relaxed) {
                     break;
                 }
                 // Measured from when it was to begin: what a stall holds up counts too.
-                let due = begin + PROBE_EVERY * number;
+                let due = begin + every * number;
                 tokio::time::sleep_until(due).await;
                 let state = state.clone();
                 writes.spawn(async move {

@@ -1,22 +1,29 @@
 //! `holdfast object`: files go in and come back byte for byte, and every no has its exit code.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, Options, holdfast};
+use holdfast_cluster_tests::{
+    Cluster, Options, PATIENCE, bound, holdfast, is_timed, millis, ports,
+};
 use serde_json::Value;
+
+/// How long a command waits before it says so, if it is not on a terminal.
+const LINE_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs `holdfast object` against a node.
 fn object(endpoint: &str, args: &[&str]) -> anyhow::Result<Output> {
-    Command::new(holdfast()?)
-        .arg("object")
-        .args(args)
-        .args(["--endpoints", endpoint])
-        .stdin(Stdio::null())
-        .output()
-        .context("run holdfast")
+    command(endpoint, args)?.output().context("run holdfast")
+}
+
+fn command(endpoint: &str, args: &[&str]) -> anyhow::Result<Command> {
+    let mut command = Command::new(holdfast()?);
+    command.arg("object").args(args).args(["--endpoints", endpoint]);
+    command.envs([PATIENCE]).stdin(Stdio::null());
+    Ok(command)
 }
 
 fn ok(output: &Output) -> anyhow::Result<String> {
@@ -119,7 +126,8 @@ async fn every_no_has_its_exit_code() -> anyhow::Result<()> {
         let bare = ["save", path(&huge), "--meta", "word"];
         refused(&object(&endpoint, &bare)?, 2, &["NAME=VALUE"])?;
         let nobody = ["load", "1000000000000000", "--timeout", "300ms"];
-        refused(&object("127.0.0.1:1", &nobody)?, 3, &["error[unreachable]"])
+        let closed = ports::reserve(1)?;
+        refused(&object(&closed[0].address(), &nobody)?, 3, &["error[unreachable]"])
     });
     checked.await??;
     cluster.finish().await
@@ -132,16 +140,21 @@ async fn long_transfer_has_a_bar_on_a_terminal() -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let (quick, long) = (cluster.dir().join("quick"), cluster.dir().join("long"));
     std::fs::write(&quick, "soon there")?;
-    let mut bytes = vec![0; 64 << 20];
+    // At most 2 MiB are in flight to the followers, so both take more than half a second. Production election
+    // timeouts do not allow the longer delay.
+    let (mib, by) = if is_timed() { (64, millis(30)) } else { (8, millis(75)) };
+    let mut bytes = vec![0; mib << 20];
     // No two chunks alike, so that all of them are sent.
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
     std::fs::write(&long, bytes)?;
     let endpoint = cluster.endpoint(leader);
+    let began = Instant::now();
     let at_once =
         tokio::task::spawn_blocking(move || object(&endpoint, &["save", path(&quick)])).await??;
-    ensure!(at_once.status.success() && at_once.stderr.is_empty(), "{at_once:?}");
-    // At most 2 MiB are on their way to the log of the others at a time: that makes 32 round trips.
-    let (leader_id, by) = (u64::try_from(leader + 1)?, Duration::from_millis(30));
+    let took = began.elapsed();
+    ensure!(at_once.status.success() && took < bound(LINE_AFTER), "{took:?}: {at_once:?}");
+    ensure!(at_once.stderr.is_empty() || took >= LINE_AFTER, "{took:?}: {at_once:?}");
+    let leader_id = u64::try_from(leader + 1)?;
     let slowed = cluster.network().change(|rules| rules.slow(leader_id, by));
     ensure!(slowed.is_ok(), "{slowed:?}");
     let endpoint = cluster.endpoint(leader);
@@ -149,7 +162,7 @@ async fn long_transfer_has_a_bar_on_a_terminal() -> anyhow::Result<()> {
         on_terminal(&["object", "save", path(&long), "--endpoints", &endpoint])
     });
     let seen = seen.await??;
-    ensure!(seen.contains("saving [") && seen.contains(" of 64.00 MiB"), "{seen:?}");
+    ensure!(seen.contains("saving [") && seen.contains(&format!(" of {mib}.00 MiB")), "{seen:?}");
     ensure!(seen.trim_end().ends_with(|last: char| last.is_ascii_digit()), "{seen:?}");
     cluster.finish().await
 }
@@ -160,16 +173,29 @@ async fn what_waits_says_so() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     cluster.pause(0)?;
     let endpoint = cluster.endpoint(0);
+    let load = ["load", "1000000000000000"];
+    let mut waiting = command(&endpoint, &load)?.stderr(Stdio::piped()).spawn()?;
     let told = tokio::task::spawn_blocking(move || {
-        let load = ["load", "1000000000000000", "--timeout", "2500ms"];
-        Ok::<_, anyhow::Error>((
-            object(&endpoint, &load)?,
-            object(&endpoint, &[&load[..], &["-o", "json"]].concat())?,
+        let json = object(&endpoint, &[&load[..], &["--timeout", "2500ms", "-o", "json"]].concat());
+        let mut line = String::new();
+        let read = waiting.stderr.take().map(|pipe| BufReader::new(pipe).read_line(&mut line));
+        waiting.kill()?;
+        waiting.wait()?;
+        read.context("it is piped")??;
+        anyhow::Ok((
+            line,
+            object(&endpoint, &[&load[..], &["--timeout", "300ms"]].concat())?,
+            json?,
         ))
     });
-    let (text, json) = told.await??;
+    let (line, text, json) = told.await??;
     cluster.resume(0)?;
-    refused(&text, 3, &["waiting for the cluster (2.0 s)\n", "error[unreachable]"])?;
+    let seconds =
+        line.strip_prefix("waiting for the cluster (").and_then(|it| it.strip_suffix(" s)\n"));
+    let after = Duration::from_secs_f64(seconds.with_context(|| line.clone())?.parse()?);
+    ensure!((LINE_AFTER..=bound(LINE_AFTER)).contains(&after), "{line}");
+    refused(&text, 3, &["error[unreachable]"])?;
+    ensure!(json.status.code() == Some(3), "{json:?}");
     ensure!(!String::from_utf8_lossy(&json.stderr).contains("waiting"), "{json:?}");
     cluster.finish().await
 }
@@ -179,7 +205,7 @@ fn on_terminal(args: &[&str]) -> anyhow::Result<String> {
     let command = format!("{} {}", path(&holdfast()?), args.join(" "));
     let output = Command::new("script")
         .args(["--quiet", "--return", "--flush", "--command", &command, "/dev/null"])
-        .env("TERM", "xterm")
+        .envs([("TERM", "xterm"), PATIENCE])
         .stdin(Stdio::null())
         .output()
         .context("run script, which makes a terminal")?;

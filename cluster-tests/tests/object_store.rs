@@ -1,35 +1,37 @@
 //! The store of objects on a cluster: what every store promises, how many round trips a tree takes, how large
 //! and how many objects may be, and what an outage looks like from inside a program.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::TryStreamExt as _;
 use holdfast_client::ClientConfig;
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Object, Store, make_store};
-use holdfast_cluster_tests::{Cluster, Options, bound, http, millis, report, scale, wait_for};
+use holdfast_cluster_tests::{
+    Cluster, HANG, Options, bound, http, millis, ports, report, scale, wait_for,
+};
 use tokio::time::Instant;
 
 #[path = "../../client/tests/contract/mod.rs"]
 mod contract;
 
 const MIB: usize = 1 << 20;
-/// Ends a test that hangs.
-const LONG: Duration = Duration::from_secs(60);
 
 fn store(cluster: &Cluster, namespace: &str) -> ClusterStore {
     let mut config = ClientConfig::new(cluster.endpoints());
     config.namespace = namespace.to_owned();
-    config.call_timeout = LONG;
+    config.call_timeout = HANG;
     ClusterStore::new(config)
 }
 
 // P1 to P6
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_keeps_the_contract() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(scale(3, 1), Options::default()).await?;
     let endpoints = cluster.endpoints().join(",");
     let open = |place: &str| -> Arc<dyn Store> {
         let uri = format!("holdfast://{endpoints}/{}", place.replace(' ', "%20"));
@@ -73,11 +75,17 @@ async fn tree_is_one_step_and_a_level_one_round_trip() -> anyhow::Result<()> {
     let ((id, saving), looks) = tokio::try_join!(save, look)?;
     ensure!(store.list(&Filter::default()).await?.len() == all, "not all of them are there");
 
-    let before = reads(&cluster).await?;
-    let began = Instant::now();
-    let tree = store.load(id).await?;
-    let loading = began.elapsed();
-    let round_trips = reads(&cluster).await? - before;
+    // A client sends a read again if its answer is late, so only a load without such a delay counts.
+    let first = Instant::now();
+    let (tree, loading, round_trips) = loop {
+        let (before, began) = (reads(&cluster).await?, Instant::now());
+        let tree = store.load(id).await?;
+        let loading = began.elapsed();
+        let round_trips = reads(&cluster).await? - before;
+        if round_trips <= 3 || first.elapsed() >= bound(Duration::ZERO) {
+            break (tree, loading, round_trips);
+        }
+    };
     ensure!(tree.len() == all, "{} of {all} objects came back", tree.len());
     ensure!(round_trips == 3, "three levels took {round_trips} round trips");
     for (branch, id) in tree.root().children.iter().enumerate() {
@@ -114,7 +122,7 @@ pub(crate) async fn reads(cluster: &Cluster) -> anyhow::Result<u64> {
 // P3 G9
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_object_comes_back() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(scale(3, 1), Options::default()).await?;
     let store = store(&cluster, "large");
     let largest = Object::new("Large", bytes(64 * MIB));
     let began = Instant::now();
@@ -133,13 +141,15 @@ async fn largest_object_comes_back() -> anyhow::Result<()> {
 
 /// So many bytes, of which no two chunks are the same.
 fn bytes(size: usize) -> Vec<u8> {
-    (0..size).map(|at| ((at * 31 + at / 257) % 256) as u8).collect()
+    let mut bytes = vec![0; size];
+    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+    bytes
 }
 
 // P2
 #[tokio::test(flavor = "multi_thread")]
 async fn many_ids_list_at_one_revision_while_writes_go_on() -> anyhow::Result<()> {
-    let count = scale(100_000, 10_000);
+    let count = scale(100_000, 3_000);
     let within = bound(Duration::from_secs(2));
     let cluster = Cluster::start_three().await?;
     let store = store(&cluster, "many");
@@ -161,19 +171,20 @@ async fn many_ids_list_at_one_revision_while_writes_go_on() -> anyhow::Result<()
         anyhow::Ok(written)
     };
     let list = async {
-        let mut slowest = Duration::ZERO;
-        for _ in 0..5 {
+        let (mut slowest, mut sizes, first) = (Duration::ZERO, BTreeSet::new(), Instant::now());
+        while sizes.len() < 5 {
+            ensure!(first.elapsed() < HANG, "nothing was written between the listings");
             let began = Instant::now();
             let ids = store.list(&Filter::default()).await?;
             slowest = slowest.max(began.elapsed());
             ensure!(ids.len() >= count && ids.is_sorted(), "{} ids", ids.len());
             ensure!((ids.len() - count).is_multiple_of(2), "half of a pair was listed");
+            sizes.insert(ids.len());
         }
         is_over.store(true, Ordering::Relaxed);
         anyhow::Ok(slowest)
     };
     let (written, slowest) = tokio::try_join!(write, list)?;
-    ensure!(written > 0, "nothing was written meanwhile");
     report(
         "listing ids while writes go on",
         format!("{count} ids in at most {:.2} s, {written} saves meanwhile", slowest.as_secs_f64()),
@@ -185,9 +196,10 @@ async fn many_ids_list_at_one_revision_while_writes_go_on() -> anyhow::Result<()
 // P5 P6
 #[tokio::test(flavor = "multi_thread")]
 async fn store_that_cannot_be_reached_is_made_at_once_and_named() -> anyhow::Result<()> {
-    let began = Instant::now();
-    let store = make_store("holdfast://127.0.0.1:1/x?timeout_s=0.5")?;
-    ensure!(began.elapsed() < millis(100), "{:?}", began.elapsed());
+    let closed = ports::reserve(1)?;
+    let (nobody, began) = (closed[0].address(), Instant::now());
+    let store = make_store(&format!("holdfast://{nobody}/x?timeout_s=0.5"))?;
+    ensure!(began.elapsed() < bound(millis(100)), "{:?}", began.elapsed());
     let object = Object::new("Job", b"".to_vec());
     for error in [
         store.save(&object).await.map(drop),
@@ -199,7 +211,7 @@ async fn store_that_cannot_be_reached_is_made_at_once_and_named() -> anyhow::Res
         let error = error.expect_err("nobody is there");
         ensure!(error.is_unavailable() && !error.is_load_error(), "{error:?}");
         let said = error.to_string();
-        ensure!(said.contains("127.0.0.1:1") && said.contains("refused"), "{said}");
+        ensure!(said.contains(&nobody) && said.contains("refused"), "{said}");
     }
     let said = make_store("nope://x").expect_err("no such scheme").to_string();
     ensure!(said.contains("file, holdfast"), "{said}");
@@ -210,7 +222,7 @@ async fn store_that_cannot_be_reached_is_made_at_once_and_named() -> anyhow::Res
 #[tokio::test(flavor = "multi_thread")]
 async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()> {
     let outage = scale(Duration::from_secs(20), Duration::from_secs(4));
-    let cluster = Arc::new(Cluster::start_three().await?);
+    let cluster = Arc::new(Cluster::start(3, Options::electing_slowly()).await?);
     let store = store(&cluster, "outage");
     let object = Object::new("Job", vec![7; MIB]);
     let id = store.save(&object).await?;
@@ -231,7 +243,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
     };
     let going = |beyond: u64| {
         let loads = loads.clone();
-        wait_for("the loader goes on", LONG, move || {
+        wait_for("the loader goes on", HANG, move || {
             let loads = loads.clone();
             async move { (loads.load(Ordering::Relaxed) > beyond).then_some(()) }
         })
@@ -250,7 +262,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
 
     // For good, and for a program that does not wait for a minute.
     let patient = make_store(&format!("{}?timeout_s=2", store.name()))?;
-    patient.load(id).await?;
+    cluster.wait("it loads within its timeout", async || patient.load(id).await.ok()).await?;
     cluster.kill_all();
     let began = Instant::now();
     let error = patient.load(id).await.expect_err("nobody is there");
@@ -275,23 +287,25 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
 // P3: an upload goes on at another node, from what was answered on.
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_outlives_its_node() -> anyhow::Result<()> {
-    let cluster = Arc::new(Cluster::start_three().await?);
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
     let store = store(&cluster, "upload");
-    let object = Object::new("Large", bytes(24 * MIB));
-    let save = store.save(&object);
-    let kill = async {
-        // The client sends to the leader; it is killed in the middle.
-        wait_for("a third of it is there", LONG, || async {
-            let (done, total) = store.progress().bytes();
-            (total > 0 && done > total / 3).then_some(())
-        })
-        .await?;
-        let leader = cluster.leader().await?;
-        cluster.kill(leader);
-        anyhow::Ok(leader)
-    };
-    let (id, killed) = tokio::join!(save, kill);
-    let (id, killed) = (id?, killed?);
+    let object = Object::new("Large", bytes(scale(24, 9) * MIB));
+    let mut save = store.save(&object);
+    // A save advances only while it is polled, so it cannot end before the kill.
+    let third = std::future::poll_fn(|context| {
+        let (polled, (done, total)) = (save.as_mut().poll(context), store.progress().bytes());
+        match polled {
+            Poll::Pending if total > 0 && done > total / 3 => Poll::Ready(None),
+            polled => polled.map(Some),
+        }
+    });
+    if let Some(ended) = third.await {
+        bail!("the save ended before a third was answered: {ended:?}");
+    }
+    // The client sends to the leader.
+    let killed = cluster.leader().await?;
+    cluster.kill(killed);
+    let id = save.await?;
     ensure!(store.load(id).await?.into_root().body == object.body, "it came back otherwise");
     cluster.start_node(killed)?;
     cluster.settled().await?;
@@ -324,12 +338,6 @@ async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
         Ok(())
     };
     check("first").await?;
-    cluster.kill_all();
-    for index in 0..cluster.size() {
-        cluster.start_node(index)?;
-    }
-    cluster.settled().await?;
-    check("all nodes restarted").await?;
 
     // A node that gets a snapshot, and leads then.
     let behind = cluster.follower().await?;
@@ -354,6 +362,11 @@ async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
         .wait("it leads", || async { (cluster.leader_now().await == Some(behind)).then_some(()) })
         .await?;
     check("a snapshot installed").await?;
+
+    cluster.kill_all();
+    (0..cluster.size()).try_for_each(|index| cluster.start_electing(index))?;
+    cluster.settled().await?;
+    check("all nodes restarted").await?;
     let last = last.context("some were given out")?;
     report("ids of stored objects", format!("none twice, the last one {last}"));
     cluster.finish().await

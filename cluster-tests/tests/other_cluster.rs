@@ -10,7 +10,9 @@ use holdfast_client::stm::{Interrupt, Key, Transaction};
 use holdfast_client::{
     Applied, Client, Error, Instance, LeaseHolder, Loss, Opened, Watch, WatchOptions,
 };
-use holdfast_cluster_tests::{Cluster, Ended, Options, scale, serve_until_end};
+use holdfast_cluster_tests::{
+    Cluster, Ended, HANG, Options, PATIENCE, bound, millis, scale, serve_until_end,
+};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tonic::metadata::AsciiMetadataValue;
@@ -18,9 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt as _;
 
-/// What must happen soon does within this time, whatever the machine.
-const SOON: Duration = Duration::from_secs(30);
-/// A call that is not refused in this time is worked on.
+/// How soon a call that names another cluster is refused.
 const REFUSED_WITHIN: Duration = Duration::from_millis(300);
 
 /// One call of each service, and of each kind: with one or many requests, and one or many answers.
@@ -50,11 +50,12 @@ async fn calls_that_name_another_cluster_are_refused() -> anyhow::Result<()> {
         Channel::from_shared(format!("http://{}", cluster.endpoint(0)))?.connect().await?;
     for path in CALLS {
         for named in [None, Some(own.as_str())] {
-            let refusal = refusal(&channel, path, named).await;
+            let refusal = refusal(&channel, path, named, HANG).await?;
             let reason = refusal.as_ref().and_then(reason);
             ensure!(reason.as_deref() != Some("OTHER_CLUSTER"), "{path}, {named:?}: {refusal:?}");
         }
-        let status = refusal(&channel, path, Some(other)).await.context(path)?;
+        let status =
+            refusal(&channel, path, Some(other), bound(REFUSED_WITHIN)).await?.context(path)?;
         ensure!(status.code() == Code::FailedPrecondition, "{path}: {status:?}");
         ensure!(reason(&status).as_deref() == Some("OTHER_CLUSTER"), "{path}: {status:?}");
         ensure!(status.message().contains(&own) && status.message().contains(other), "{status:?}");
@@ -64,8 +65,13 @@ async fn calls_that_name_another_cluster_are_refused() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// What a call that says nothing is refused with, if it is at once.
-async fn refusal(channel: &Channel, path: &str, named: Option<&str>) -> Option<Status> {
+/// The status with which an empty call is refused; `None` if it is answered.
+async fn refusal(
+    channel: &Channel,
+    path: &str,
+    named: Option<&str>,
+    within: Duration,
+) -> anyhow::Result<Option<Status>> {
     let mut request = Request::new(());
     if let Some(named) = named {
         let named = AsciiMetadataValue::try_from(named).expect("an id is text");
@@ -79,7 +85,7 @@ async fn refusal(channel: &Channel, path: &str, named: Option<&str>) -> Option<S
         let mut answers = client.server_streaming(request, path, codec).await?.into_inner();
         answers.message().await
     };
-    tokio::time::timeout(REFUSED_WITHIN, call).await.ok()?.err()
+    Ok(tokio::time::timeout(within, call).await.with_context(|| path.to_owned())?.err())
 }
 
 fn reason(status: &Status) -> Option<String> {
@@ -107,7 +113,7 @@ async fn replace(cluster: &Cluster) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn program_goes_on_in_the_cluster_that_replaced_its_own() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let client = cluster.client().with_timeout(SOON);
+    let client = cluster.client();
     let program = Program::begin(&client).await?;
     replace(&cluster).await?;
     // Somebody else comes first, and so has the ids that the program had.
@@ -175,7 +181,7 @@ impl Program {
         expect(gap, "COMPACTED")?;
         let mut watch = client.watch(WatchOptions::default()).await?;
         state.set(ours, "key", "seen").await?;
-        tokio::time::timeout(SOON, watch.next()).await??;
+        tokio::time::timeout(HANG, watch.next()).await??;
 
         ensure!(
             self.lease.claim(self.source).await.is_err_and(|e| e.reason() == Some("LEASE_LOST"))
@@ -203,7 +209,7 @@ async fn count(client: &Client) -> anyhow::Result<i64> {
         transaction.put(&key, &sum)?;
         Ok::<_, Interrupt>(sum)
     };
-    Ok(client.stm().transact(add).await?)
+    Ok(client.stm().with_budget(HANG).transact(add).await?)
 }
 
 fn expect<T>(result: Result<T, Error>, reason: &str) -> anyhow::Result<()> {
@@ -224,11 +230,13 @@ async fn writes_of_the_new_clusters_clients_all_land() -> anyhow::Result<()> {
         let object = state.get_object_id("shared", "test").await?;
         // Programs of the old cluster that never look anything up again.
         old.spawn(async move {
-            let mut turn = tokio::time::interval(Duration::from_millis(5));
+            let stray = async || state.set(object, &format!("old-{nth}"), "stray").await;
             while !is_over.load(Ordering::Relaxed) {
-                turn.tick().await;
-                let _refused = state.set(object, &format!("old-{nth}"), "stray").await;
+                let _refused = stray().await;
+                tokio::time::sleep(millis(scale(5, 50))).await;
             }
+            // By now the new cluster has an object with this id.
+            expect(stray().await, "OTHER_CLUSTER")
         });
     }
     replace(&cluster).await?;
@@ -237,7 +245,7 @@ async fn writes_of_the_new_clusters_clients_all_land() -> anyhow::Result<()> {
         let state = cluster.client().state();
         new.spawn(async move {
             let object = state.get_object_id("shared", "test").await?;
-            for write in 0..scale(500, 50) {
+            for write in 0..scale(500, 20) {
                 let written =
                     state.set(object, &format!("{nth}-{write}"), write.to_string()).await?;
                 ensure!(written.written, "{written:?}");
@@ -247,9 +255,9 @@ async fn writes_of_the_new_clusters_clients_all_land() -> anyhow::Result<()> {
     }
     let objects = new.join_all().await.into_iter().collect::<anyhow::Result<Vec<i64>>>()?;
     is_over.store(true, Ordering::Relaxed);
-    old.join_all().await;
+    old.join_all().await.into_iter().collect::<anyhow::Result<()>>()?;
     let found = cluster.client().state().list(objects[0]).await?;
-    ensure!(found.len() == 8 * scale(500, 50), "{} writes are there", found.len());
+    ensure!(found.len() == 8 * scale(500, 20), "{} writes are there", found.len());
     ensure!(found.iter().all(|item| item.name.ends_with(&*String::from_utf8_lossy(&item.bytes))));
     cluster.finish().await
 }
@@ -283,5 +291,5 @@ async fn endpoints_of_two_clusters_are_told() -> anyhow::Result<()> {
 }
 
 fn run(line: &str) -> anyhow::Result<Ended> {
-    serve_until_end(&line.split(' ').collect::<Vec<_>>(), &[], SOON)
+    serve_until_end(&line.split(' ').collect::<Vec<_>>(), &[PATIENCE], HANG)
 }

@@ -1,37 +1,54 @@
 //! Links between nodes that carry nothing, in one direction or both, and slow ones.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::{Client, Error, State};
-use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, millis, report, scale};
+use holdfast_client::{Role, State};
+use holdfast_cluster_tests::{Cluster, HANG, Options, Percentiles, bound, millis, report, scale};
 use tokio::time::Instant;
 
-const CALL_MAX: Duration = Duration::from_secs(30);
+use crate::writers::Writers;
 
-async fn start() -> anyhow::Result<Cluster> {
+async fn start(options: Options) -> anyhow::Result<Cluster> {
     // Clients that are told of one node stay with it.
-    let options = Options { network: true, hide_endpoints: true, ..Options::default() };
-    Cluster::start(3, options).await
+    Cluster::start(3, Options { network: true, hide_endpoints: true, ..options }).await
+}
+
+/// Cuts the leader's links with `cut`, and returns the leader and the time of the cut.
+async fn cut_leader(
+    cluster: &Cluster,
+    cut: fn(&Cluster, &[usize]),
+) -> anyhow::Result<(usize, Instant)> {
+    let is_cut = async || {
+        cluster.heal();
+        let leader = cluster.leader_now().await?;
+        cut(cluster, &[leader]);
+        let at = Instant::now();
+        // An election may have come between the look and the cut.
+        (cluster.status(leader).await.ok()?.role == Role::Leader).then_some((leader, at))
+    };
+    cluster.wait("a leader is cut off", is_cut).await
+}
+
+async fn another_leads(cluster: &Cluster, old: usize) -> anyhow::Result<usize> {
+    let other = async || cluster.leader_now().await.filter(|leader| *leader != old);
+    cluster.wait("another node leads", other).await
 }
 
 /// A leader that is cut off is replaced, acknowledges nothing more, and follows once it is heard.
 // N5 G1 G2
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result<()> {
-    let cluster = start().await?;
-    let state = cluster.client_with(|config| config.call_timeout = CALL_MAX).state();
+    let cluster = start(Options::electing_slowly()).await?;
+    let state = cluster.client().state();
     let object = state.get_object_id("partition", "Test").await?;
     let (mut took, mut healed) = (Vec::new(), Vec::new());
     for round in 0..scale(10, 2) {
-        let (old, key) = (cluster.leader().await?, format!("key-{round}"));
+        let key = format!("key-{round}");
         state.set(object, &key, "\"before\"").await?;
-        cluster.partition(&[old]);
-        let cut = Instant::now();
+        let (old, cut) = cut_leader(&cluster, Cluster::partition).await?;
         let others = cluster.client_with(|config| {
             config.endpoints.remove(old);
-            config.call_timeout = CALL_MAX;
         });
         others.state().set(object, &key, "\"after\"").await?;
         took.push(cut.elapsed());
@@ -44,7 +61,7 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
 
         cluster.heal();
         let heal = Instant::now();
-        let patient = cluster.client_only(old).with_timeout(CALL_MAX).state();
+        let patient = cluster.client_only(old).state();
         let read = patient.get(object, &key).await?.context("an acknowledged write is gone")?;
         ensure!(read.bytes == b"\"after\"", "{read:?}");
         healed.push(heal.elapsed());
@@ -55,32 +72,29 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
     report("leader cut off: heal to its first linearizable read", &healed);
     // Longer than after a kill: nothing breaks, so that whoever waits has to run out of patience.
     ensure!(took.median() < bound(Duration::from_secs(2)), "{took}");
-    // The bound that the issue names for progress after the last heal.
     ensure!(healed.worst() < bound(Duration::from_secs(5)), "{healed}");
     cluster.finish().await
 }
 
-/// A leader whose words are lost is replaced although it hears everybody; a follower whose words
-/// are lost disturbs nobody.
+/// A leader whose messages are lost is replaced, although it hears the others.
 // N5
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_are_not_heard() -> anyhow::Result<()> {
-    let cluster = start().await?;
-    let state = cluster.client_with(|config| config.call_timeout = CALL_MAX).state();
-    let object = state.get_object_id("partition", "Test").await?;
-    let old = cluster.leader().await?;
-    cluster.mute(&[old]);
-    let cut = Instant::now();
-    cluster
-        .wait("another node leads", || async {
-            cluster.leader_now().await.filter(|leader| *leader != old)
-        })
-        .await?;
+async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {
+    let cluster = start(Options::electing_slowly()).await?;
+    let (old, cut) = cut_leader(&cluster, Cluster::mute).await?;
+    another_leads(&cluster, old).await?;
     report("leader not heard: cut to another leader", format!("{:?}", cut.elapsed()));
     ensure!(cut.elapsed() < bound(Duration::from_secs(2)), "{:?}", cut.elapsed());
     cluster.heal();
     cluster.settled().await?;
+    cluster.finish().await
+}
 
+// N5
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_that_is_not_heard_disturbs_nobody() -> anyhow::Result<()> {
+    let cluster = start(Options::default()).await?;
+    let object = cluster.client().state().get_object_id("partition", "Test").await?;
     // It hears its leader, so that it does not stand; nobody hears its answers, so that it counts
     // for nothing: the other two go on.
     let leader = cluster.leader().await?;
@@ -89,7 +103,6 @@ async fn nodes_that_are_not_heard() -> anyhow::Result<()> {
     cluster.mute(&[mute]);
     let others = cluster.client_with(|config| {
         config.endpoints.remove(mute);
-        config.call_timeout = CALL_MAX;
     });
     for round in 0..20 {
         others.state().set(object, "while", round.to_string()).await?;
@@ -104,8 +117,8 @@ async fn nodes_that_are_not_heard() -> anyhow::Result<()> {
 // N5
 #[tokio::test(flavor = "multi_thread")]
 async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
-    let cluster = start().await?;
-    let state = cluster.client_with(|config| config.call_timeout = CALL_MAX).state();
+    let cluster = start(Options::electing_slowly()).await?;
+    let state = cluster.client().state();
     let object = state.get_object_id("partition", "Test").await?;
     let mut took = Vec::new();
     for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
@@ -126,7 +139,7 @@ async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
 /// A node 40 ms away is waited for by nobody, unless it leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
-    let cluster = start().await?;
+    let cluster = start(Options::default()).await?;
     let leader = cluster.leader().await?;
     let slow = (0..3).find(|index| *index != leader).context("three nodes")?;
     let state = cluster.client_only(leader).state();
@@ -147,9 +160,17 @@ async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     report("writes: nobody slow", &quick);
     report("writes: one follower 40 ms away", &beside);
     report("writes: the leader 40 ms away", &through);
-    ensure!(beside.median() < by, "{beside}: it waits for the slow follower");
+    ensure!(beside.median() < bound(by), "{beside}: it waits for the slow follower");
     ensure!(through.best() >= 2 * by, "{through}: faster than the way there and back");
     cluster.heal();
+
+    // Four round trips of 20 s would exceed the limit against hangs.
+    let slowed = cluster.network().change(|rules| rules.slow(slow_id, Duration::from_secs(10)));
+    ensure!(slowed.is_ok(), "{slowed:?}");
+    let far = tokio::time::timeout(HANG, writes(&state, object, "far")).await;
+    far.context("it waits for the slow follower")??;
+    // Delayed bytes stay delayed, so the follower would need 10 s to catch up.
+    cluster.kill(slow);
     cluster.finish().await
 }
 
@@ -167,53 +188,17 @@ async fn writes(state: &State, object: i64, key: &str) -> anyhow::Result<Percent
 // G1 G4
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_partitions() -> anyhow::Result<()> {
-    let cluster = Arc::new(start().await?);
-    let client = cluster.client_with(|config| config.call_timeout = CALL_MAX);
-    let object = client.state().get_object_id("survive", "Test").await?;
-    let (stop, stopped) = tokio::sync::watch::channel(false);
-    let writers: Vec<_> = (0..4)
-        .map(|writer| {
-            let stopped = stopped.clone();
-            let client = cluster.client_with(|config| config.call_timeout = CALL_MAX);
-            tokio::spawn(write_until(client, object, writer, stopped))
-        })
-        .collect();
+    let cluster = start(Options::electing_slowly()).await?;
+    let clients: Vec<_> = (0..4).map(|nth| cluster.client_on(nth)).collect();
+    let writers = Writers::start(&clients, 1).await?;
     for _ in 0..scale(10, 3) {
-        let leader = cluster.leader().await?;
-        cluster.partition(&[leader]);
-        cluster
-            .wait("another node leads", || async {
-                cluster.leader_now().await.filter(|now| *now != leader)
-            })
-            .await?;
+        writers.go_on(20).await?;
+        let (old, _) = cut_leader(&cluster, Cluster::partition).await?;
+        another_leads(&cluster, old).await?;
         cluster.heal();
         cluster.written_everywhere().await?;
     }
-    stop.send_replace(true);
-    let mut acknowledged = 0;
-    for (writer, task) in writers.into_iter().enumerate() {
-        let last = task.await??;
-        acknowledged += last;
-        let value = client.state().get(object, &format!("writer-{writer}")).await?;
-        let value = value.context("an acknowledged write is gone")?;
-        ensure!(value.bytes == last.to_string().as_bytes(), "{value:?}, acknowledged: {last}");
-    }
+    let (acknowledged, _) = writers.end().await?;
     report("writes through partitions, acknowledged and there", acknowledged);
-    ensure!(acknowledged > 0, "nothing was written");
     cluster.finish().await
-}
-
-async fn write_until(
-    client: Client,
-    object: i64,
-    writer: usize,
-    stopped: tokio::sync::watch::Receiver<bool>,
-) -> Result<u64, Error> {
-    let state = client.state();
-    let mut count = 0;
-    while !*stopped.borrow() {
-        state.set(object, &format!("writer-{writer}"), (count + 1).to_string()).await?;
-        count += 1;
-    }
-    Ok(count)
 }

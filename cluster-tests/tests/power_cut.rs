@@ -9,7 +9,6 @@
 //! that the test can see a loss.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,17 +18,12 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_client::Client;
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, Options, report, scale, wait_for};
+use holdfast_cluster_tests::{Cluster, Options, report, scale, skip};
 use tokio::sync::watch;
 
 const NODES: usize = 3;
 /// Sparse: only what is written takes space.
 const DISK_BYTES: u64 = 6 << 30;
-/// Acknowledgements between two cuts, at least.
-const ACKS_PER_CUT: u64 = 1_000;
-const WRITERS: u64 = 24;
-/// Those who save objects, some small and some by uploads.
-const KEEPERS: u64 = 2;
 /// Objects that are read back after each cut: the last ones that were acknowledged.
 const OBJECTS_CHECKED: usize = 200;
 /// Clients, and so sessions and connections, that the writers share.
@@ -37,8 +31,6 @@ const CLIENTS: u64 = 6;
 /// Values above this size go to a few keys of their writer in turn; smaller ones each to a new key.
 const KEPT_BYTES_MAX: usize = 4096;
 const LARGE_KEYS: u64 = 3;
-/// What a round may take until it is ready for its cut, far above what it takes.
-const ROUND_MAX: Duration = Duration::from_secs(120);
 
 /// What the writers know: for each key the number of the last acknowledged write, and of one that
 /// was sent later and not answered.
@@ -70,10 +62,7 @@ async fn survives(on: &str, make_disk: MakeDisk) -> anyhow::Result<()> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let missing = || make_disk(base, DISK_BYTES).err().map(|error| format!("{error:#}"));
     if let Some(why) = loopfs::unavailable(base).or_else(missing) {
-        report(&format!("power cut, {on}"), format!("SKIPPED: {why}"));
-        // Past the test runner's capture: nobody shall believe that this was tested.
-        writeln!(std::io::stderr(), "\nSKIPPED the power cuts: {why}\n")?;
-        return Ok(());
+        return skip(&why);
     }
     let is_unsafe = std::env::var_os("HOLDFAST_POWER_CUT_UNSAFE").is_some();
     let cuts = scale(20, 2);
@@ -162,7 +151,7 @@ impl Bed {
         let options = Options {
             args: args.into_iter().map(str::to_owned).collect(),
             data_dirs: Some(disks.iter().map(|disk| disk.path().join("data")).collect()),
-            ..Options::default()
+            ..Options::electing_slowly()
         };
         let cluster = Cluster::start(NODES, options).await?;
         let object = cluster.client().state().get_object_id("power", "cut").await?;
@@ -203,31 +192,30 @@ impl Bed {
         load: &Load,
         totals: &mut Totals,
     ) -> anyhow::Result<()> {
-        let leader = self.cluster.leader().await?;
-        let begin = self.cluster.status(leader).await?;
-        let enough = async || (load.acks() >= ACKS_PER_CUT).then_some(());
+        let enough = async || (load.acks() >= scale(1_000, 50)).then_some(());
+        let follower = self.cluster.follower().await?;
+        if !cut.is_multiple_of(2) {
+            self.cluster.kill(follower);
+        }
+        // Of all running nodes, because any of them may lead next.
+        let statuses = async || {
+            let asked = self.cluster.running().into_iter().map(|index| self.cluster.status(index));
+            futures::future::try_join_all(asked).await
+        };
+        let had = statuses().await?.iter().map(|status| status.last_log_index).max();
+        let is_purged = async || {
+            let purged = statuses().await.ok()?.iter().map(|status| status.purged_index).min();
+            (purged > had).then_some(())
+        };
+        self.cluster.wait("the logs are purged", is_purged).await?;
+        self.cluster.wait("enough acknowledgements", enough).await?;
+        totals.purges += 1;
         if cut.is_multiple_of(2) {
-            wait_for("enough acknowledgements", ROUND_MAX, enough).await?;
-            let purged = self.cluster.status(leader).await?.purged_index;
-            totals.purges += u64::from(purged > begin.purged_index);
             return Ok(());
         }
-        let follower = self.cluster.follower().await?;
-        self.cluster.kill(follower);
-        wait_for("enough acknowledgements", ROUND_MAX, enough).await?;
-        wait_for("the log that the follower needs is gone", ROUND_MAX, async || {
-            let now = self.cluster.status(leader).await.ok()?;
-            (now.purged_index > begin.last_log_index).then_some(())
-        })
-        .await?;
-        totals.purges += 1;
         self.cluster.start_node(follower)?;
         if cut % 4 == 1 {
-            wait_for("the follower gets a snapshot", ROUND_MAX, async || {
-                let status = self.cluster.status(follower).await.ok()?;
-                (status.snapshots_installed > 0).then_some(())
-            })
-            .await?;
+            self.cluster.snapshots_installed(follower).await?;
             totals.installs += 1;
         } else {
             // Somewhere in the follower's start, its first votes, or the snapshot.
@@ -301,12 +289,13 @@ impl Load {
             stop: watch::channel(false).0,
             writers: tokio::task::JoinSet::new(),
         };
-        for client in clients.iter().take(usize::try_from(KEEPERS).expect("a few")) {
+        // These save objects, some small and some by uploads.
+        for client in clients.iter().take(scale(2, 1)) {
             let store = ClusterStore::of_client(client);
             let (next, objects) = (Arc::clone(next), Arc::clone(&load.objects));
             load.writers.spawn(keep(store, next, objects, load.stop.subscribe()));
         }
-        for writer in 0..WRITERS {
+        for writer in 0..scale(24, 3) {
             let writer = Writer {
                 writer,
                 object,

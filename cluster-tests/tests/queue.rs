@@ -7,12 +7,13 @@ use holdfast_client::{
     Awaited, Claimed, Client, Event, Instance, Lease, LeaseHolder, Opened, OpenedLease, Watch,
     WatchFilter, WatchOptions,
 };
-use holdfast_cluster_tests::{Cluster, Percentiles, bound, millis, report, scale, wait_for};
+use holdfast_cluster_tests::{
+    Cluster, HANG, Options, Percentiles, bound, millis, report, scale, wait_for,
+};
 use tokio::time::Instant;
 
 /// Outlives every test.
 const LONG: Duration = Duration::from_secs(3600);
-const WAIT_MAX: Duration = Duration::from_secs(30);
 /// From a release to the grant at the next in line.
 const PUSHED_MAX: Duration = millis(100);
 const PUSHED_MEDIAN_MAX: Duration = millis(20);
@@ -20,7 +21,7 @@ const PUSHED_MEDIAN_MAX: Duration = millis(20);
 // C6 C5 W1
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Result<()> {
-    let waiters = scale(500, 60);
+    let waiters = scale(500, 30);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
     let sources = client.change_sources();
@@ -83,15 +84,9 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     let client = cluster.client();
     let sources = client.change_sources();
     let source = sources.find_id("wanted").await?;
-    let began = Instant::now();
-    let OpenedLease::Granted(dying) =
-        client.masters().open_lease("dying", &Instance::random(), TTL).await?
-    else {
-        bail!("nobody else is called so")
-    };
-    sources.claim(dying.id, source).await?;
     let heir = holder(&client, "heir").await?;
-    let token = tokio::time::timeout(WAIT_MAX, heir.await_claim(source)).await??;
+    let began = claim_and_die(&client, source, TTL).await?;
+    let token = tokio::time::timeout(HANG, heir.await_claim(source)).await??;
     let took = began.elapsed();
     report(
         "a 1 s lease that is not renewed: opened to the waiting heir's grant",
@@ -104,15 +99,11 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     // Who does not wait any more gets nothing.
     let owner = holder(&client, "owner").await?;
     let Claimed::Granted { token } = owner.claim(source).await? else { bail!("it was free") };
-    let given_up = tokio::time::timeout(millis(300), heir.await_claim(source)).await;
-    ensure!(given_up.is_err(), "it was owned: {given_up:?}");
-    wait_for("the line is empty", WAIT_MAX, || async {
-        let probe = holder(&client, &format!("probe-{}", rand::random::<u32>())).await.ok()?;
-        let awaited = sources.await_claim(probe.lease().id, source).await.ok()?;
-        probe.close().await.ok()?;
-        (awaited == Awaited::Waiting { ahead: 0 }).then_some(())
-    })
-    .await?;
+    tokio::select! {
+        granted = heir.await_claim(source) => bail!("it was owned: {granted:?}"),
+        waits = line_becomes(&client, source, 1) => waits?,
+    }
+    line_becomes(&client, source, 0).await?;
     ensure!(owner.release(source, token).await?, "it was ours");
     let found = sources.get(source).await?.context("it is there")?;
     ensure!(found.claimant.is_none(), "{found:?}");
@@ -130,32 +121,31 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
     const LATE_MAX: Duration = millis(250 + 100 + 1000);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
-    let sources = client.change_sources();
-    let source = sources.find_id("wanted").await?;
+    let source = client.change_sources().find_id("wanted").await?;
     let heir = holder(&client, "heir").await?;
-    let began = Instant::now();
-    let OpenedLease::Granted(dying) =
-        client.masters().open_lease("dying", &Instance::random(), TTL).await?
-    else {
-        bail!("nobody else is called so")
-    };
-    sources.claim(dying.id, source).await?;
-
-    let mut elections = Vec::new();
-    let moves = async {
-        loop {
-            tokio::time::sleep(MOVES_EVERY).await;
-            let moving = Instant::now();
-            client.cluster().move_lead(None).await?;
-            elections.push(moving.elapsed());
+    let first = Instant::now();
+    // A round shows nothing if a busy machine moved the lead less than twice within the ttl.
+    let (took, elections) = loop {
+        let began = claim_and_die(&client, source, TTL).await?;
+        let mut elections = Vec::new();
+        let moves = async {
+            loop {
+                tokio::time::sleep(MOVES_EVERY).await;
+                let moving = Instant::now();
+                client.cluster().move_lead(None).await?;
+                elections.push(moving.elapsed());
+            }
+        };
+        let granted = tokio::select! {
+            granted = tokio::time::timeout(HANG, heir.await_claim(source)) => granted,
+            failed = moves => return failed,
+        };
+        let token = granted.context("the dead owner's time never comes")??;
+        if elections.len() >= 2 || first.elapsed() >= bound(TTL) {
+            break (began.elapsed(), elections);
         }
+        ensure!(heir.release(source, token).await?, "it was ours");
     };
-    let granted = tokio::select! {
-        granted = tokio::time::timeout(WAIT_MAX, heir.await_claim(source)) => granted,
-        failed = moves => return failed,
-    };
-    granted.context("the dead owner's time never comes")??;
-    let took = began.elapsed();
     report(
         "a 3 s lease that is not renewed, the lead moves every 0.9 s: opened to the heir's grant",
         format!("{} ms, {} moves", took.as_millis(), elections.len()),
@@ -173,24 +163,23 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
     const CALL_TIMEOUT: Duration = millis(500);
-    let cluster = Cluster::start_three().await?;
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
     let owner = holder(&client, "owner").await?;
     let Claimed::Granted { mut token } = owner.claim(source).await? else { bail!("it was free") };
     let impatient = cluster.client_with(|config| config.call_timeout = CALL_TIMEOUT);
-    let (early, late) = (holder(&impatient, "early").await?, holder(&impatient, "late").await?);
+    let open = async |name: &str| {
+        // An attempt that timed out may open its lease later, so each attempt has another name.
+        let opened =
+            async || holder(&impatient, &format!("{name}-{}", rand::random::<u32>())).await.ok();
+        cluster.wait("a lease is opened within the call timeout", opened).await
+    };
+    let (early, late) = (open("early").await?, open("late").await?);
     let early = tokio::spawn(async move { (early.await_claim(source).await, early) });
-    let probe = holder(&client, "probe").await?;
-    wait_for("one waits", WAIT_MAX, || async {
-        let sources = client.change_sources();
-        let awaited = sources.await_claim(probe.lease().id, source).await.ok()?;
-        sources.stop_awaiting(probe.lease().id, source).await.ok()?;
-        (awaited == Awaited::Waiting { ahead: 1 }).then_some(())
-    })
-    .await?;
+    line_becomes(&client, source, 1).await?;
 
-    let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
+    let (leader, follower) = cluster.leader().await.map(|leader| (leader, (leader + 1) % 3))?;
     cluster.kill(leader);
     cluster.kill(follower);
     let late = tokio::spawn(async move { (late.await_claim(source).await, late) });
@@ -201,14 +190,43 @@ async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
     cluster.start_node(follower)?;
     ensure!(owner.release(source, token).await?, "it was ours");
     for (name, waiting) in [("early", early), ("late", late)] {
-        let waited = tokio::time::timeout(WAIT_MAX, waiting).await;
-        let (granted, heir) = waited.context(name)??;
+        let waited = tokio::time::timeout(HANG, waiting).await;
+        let (granted, _heir) = waited.context(name)??;
         let next = granted.with_context(|| format!("{name} waits on"))?;
         ensure!(next > token, "the fence went from {token} to {next}");
         token = next;
-        ensure!(heir.release(source, token).await?, "it was {name}'s");
+        ensure!(client.change_sources().release(source, token).await?, "it was {name}'s");
     }
     cluster.finish().await
+}
+
+/// Claims a change source under a lease that nobody renews. Returns a time just before the lease was opened.
+async fn claim_and_die(client: &Client, source: i64, ttl: Duration) -> anyhow::Result<Instant> {
+    let instance = Instance::random();
+    let claimed = async || {
+        let began = Instant::now();
+        let OpenedLease::Granted(dying) =
+            client.masters().open_lease("dying", &instance, ttl).await.ok()?
+        else {
+            return None;
+        };
+        let claimed = client.change_sources().claim(dying.id, source).await;
+        matches!(claimed, Ok(Claimed::Granted { .. })).then_some(began)
+    };
+    wait_for("a claim is granted before its lease expires", HANG, claimed).await
+}
+
+/// Waits until so many leases wait for a change source.
+async fn line_becomes(client: &Client, source: i64, length: u64) -> anyhow::Result<()> {
+    let (sources, probe) = (client.change_sources(), lease(client, "probe").await?);
+    let is_so = async || {
+        let awaited = sources.await_claim(probe.id, source).await.ok()?;
+        sources.stop_awaiting(probe.id, source).await.ok()?;
+        (awaited == Awaited::Waiting { ahead: length }).then_some(())
+    };
+    wait_for(&format!("{length} leases wait"), HANG, is_so).await?;
+    client.masters().close_lease(probe.id).await?;
+    Ok(())
 }
 
 async fn lease(client: &Client, name: &str) -> anyhow::Result<Lease> {
@@ -233,7 +251,7 @@ async fn watch(client: &Client, source: i64) -> anyhow::Result<Watch> {
 /// The next grant: the master's id and the token.
 async fn granted(watch: &mut Watch) -> anyhow::Result<(i64, u64)> {
     loop {
-        let change = tokio::time::timeout(WAIT_MAX, watch.next()).await??;
+        let change = tokio::time::timeout(HANG, watch.next()).await??;
         if let Event::ChangeSource { owner: Some(owner), .. } = change.event {
             return Ok(owner);
         }

@@ -7,11 +7,13 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use holdfast_cluster_tests::{Cluster, cpu_time, report, scale};
+use holdfast_cluster_tests::{Cluster, cpu_time, is_timed, report, scale};
 use tokio::time::Instant;
 
 /// Of one core, for all live nodes together.
 const SHARE_MAX: f64 = 0.05;
+/// Far above an idle cluster without optimisation, and far below a node that spins.
+const SPINNING: f64 = 0.25;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
@@ -36,7 +38,7 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
         format!("{:.1} % of one core over {:.0} s", 100.0 * share, took.as_secs_f64()),
     );
     // A tick is 10 ms, and a short measurement has few of them.
-    let share_max = scale(SHARE_MAX, 2.0 * SHARE_MAX);
+    let share_max = if is_timed() { scale(SHARE_MAX, 2.0 * SHARE_MAX) } else { SPINNING };
     ensure!(share < share_max, "{:.1} % of one core", 100.0 * share);
     let status = cluster.status(leader).await?;
     ensure!(status.header.term == term, "there was an election in an idle cluster");

@@ -1,7 +1,6 @@
 //! A full quota and a full disk: growth is refused with the reason and the numbers, everything that
 //! keeps masters alive goes on, and there is room again without anybody's help. // G9
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{Claimed, Client, Error, Instance, LeaseHolder, Opened};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
 use holdfast_cluster_tests::{
-    Cluster, Options, bound, bytes_below, millis, report, scale, serve_until_end, wait_for,
+    Cluster, Ended, Options, bound, bytes_below, is_timed, millis, report, scale, skip, wait_for,
 };
 use holdfast_machine::grouped;
 use tokio::time::Instant;
@@ -17,12 +16,13 @@ use tonic_types::StatusExt as _;
 
 use crate::metrics::Exposition;
 use crate::raw::Raw;
+use crate::status::verdict;
 
 /// A quota of four of the longest values.
 const QUOTA: u64 = 4 << 20;
 /// A twentieth of what fits in.
 const VALUE_BYTES: usize = 200 << 10;
-/// Short, so that a master whose keep-alives are held up is lost within a test.
+/// Short in a timed run, so that a master whose keep-alives are held up is lost within the test.
 const TTL: Duration = Duration::from_secs(2);
 /// What is kept free of a disk for three nodes, 128 MiB for each: when growth is refused, up to 32 MiB
 /// of rows wait at each node for a checkpoint.
@@ -49,7 +49,7 @@ impl AtWork {
         let source = client.change_sources().find_id("owned").await?;
         let spare = client.change_sources().find_id("spare").await?;
         // A master that is known: with its name comes growth.
-        let opened = LeaseHolder::open(&client, "at-work", &Instance::random(), TTL).await?;
+        let opened = LeaseHolder::open(&client, "at-work", &Instance::random(), bound(TTL)).await?;
         let Opened::Granted(holder) = opened else { bail!("it is taken: {opened:?}") };
         let Claimed::Granted { token } = holder.claim(source).await? else { bail!("it is free") };
         Ok(AtWork { client, holder, source, token, object, spare })
@@ -59,6 +59,7 @@ impl AtWork {
     async fn goes_on(&self, round: u32) -> anyhow::Result<()> {
         let (state, sources) = (self.client.state(), self.client.change_sources());
         self.holder.check().context("the lease")?;
+        self.client.masters().keep_alive(self.holder.lease().id).await.context("a keep-alive")?;
         state.set(self.object, "last", format!("{round:08}")).await.context("an overwrite")?;
         let Claimed::Granted { token } = self.holder.claim(self.spare).await.context("a claim")?
         else {
@@ -66,7 +67,8 @@ impl AtWork {
         };
         ensure!(self.holder.release(self.spare, token).await.context("a release")?);
         // A session of its own, a lease of a known master, and its end.
-        let opened = LeaseHolder::open(&self.client, "known", &Instance::random(), TTL).await;
+        let opened =
+            LeaseHolder::open(&self.client, "known", &Instance::random(), bound(TTL)).await;
         let Opened::Granted(known) = opened.context("a lease")? else { bail!("it is free") };
         known.close().await.context("the end of a lease")?;
         let owner = sources.get(self.source).await?.and_then(|source| source.claimant);
@@ -121,12 +123,10 @@ fn number(error: &Error, name: &str) -> anyhow::Result<u64> {
     Ok(fields.get(name).with_context(|| format!("no {name} in {fields:?}"))?.parse()?)
 }
 
-/// What `holdfast status` ends with, and prints.
-fn status(cluster: &Cluster) -> anyhow::Result<(Option<i32>, String)> {
-    let endpoints = cluster.endpoints().join(",");
-    let args = ["status", "--endpoints", &endpoints];
-    let ended = serve_until_end(&args, &[], Duration::from_secs(30))?;
-    Ok((ended.code, ended.stdout))
+/// Checks the exit code of `holdfast status`, and that it prints this text.
+fn status_says(cluster: &Cluster, exit: i32, text: &str) -> anyhow::Result<()> {
+    let is_so = |ended: &Ended| ended.code == Some(exit) && ended.stdout.contains(text);
+    verdict(|| cluster.command(&["status"]), is_so).map(drop)
 }
 
 async fn alarms(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
@@ -164,10 +164,10 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
     }
     wait_for_alarm(&cluster, "quota-full", 1).await?;
 
-    // For longer than the lease would live by itself.
+    // In a timed run for longer than the lease would live by itself.
     let until = Instant::now() + scale(5 * TTL, 2 * TTL);
     let mut round = 0;
-    while Instant::now() < until {
+    while round < 3 || (is_timed() && Instant::now() < until) {
         at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
         let refused = pile.grow().await.err().context("there is no room")?;
         ensure!(refused.reason() == Some("QUOTA_FULL"), "{refused}");
@@ -180,8 +180,7 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
     ensure!(now.value("holdfast_state_bytes").is_some_and(|bytes| bytes <= QUOTA as f64));
     let counted = now.value(r#"holdfast_growth_refused_total{reason="quota"}"#);
     ensure!(counted.is_some_and(|count| count >= f64::from(round)), "{counted:?}");
-    let (code, text) = status(&cluster)?;
-    ensure!(code == Some(6) && text.contains("quota-full: "), "{code:?} {text}");
+    status_says(&cluster, 6, "quota-full: ")?;
 
     // Room for one value is room for one value, at once.
     pile.shrink().await?;
@@ -193,8 +192,7 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
     pile.grow().await.context("there is room")?;
     wait_for_alarm(&cluster, "quota-full", 0).await?;
     wait_for_alarm(&cluster, "quota-near", 0).await?;
-    let (code, text) = status(&cluster)?;
-    ensure!(code == Some(0), "{text}");
+    status_says(&cluster, 0, "Healthy.")?;
     at_work.goes_on(round).await?;
     report("full quota", format!("{round} rounds of a master at work, none of them disturbed"));
     cluster.finish().await
@@ -239,15 +237,6 @@ async fn at_the_quota_and_one_byte_beyond() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Says loudly that nothing was tested, if file systems cannot be mounted here.
-fn is_skipped(what: &str, base: &Path) -> anyhow::Result<bool> {
-    let Some(why) = loopfs::unavailable(base) else { return Ok(false) };
-    report(what, format!("SKIPPED: {why}"));
-    // Past the test runner's capture: nobody shall believe that this was tested.
-    writeln!(std::io::stderr(), "\nSKIPPED {what}: {why}\n")?;
-    Ok(true)
-}
-
 fn free(path: &Path) -> anyhow::Result<u64> {
     let stat = rustix::fs::statvfs(path)?;
     Ok(stat.f_bavail * stat.f_frsize)
@@ -270,8 +259,8 @@ fn floor() -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Result<()> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if is_skipped("full disk", base)? {
-        return Ok(());
+    if let Some(why) = loopfs::unavailable(base) {
+        return skip(&why);
     }
     let disk = LoopFs::create(base, DISK)?;
     let data_dirs = Some((1..=3).map(|node| disk.path().join(format!("n{node}"))).collect());
@@ -292,15 +281,14 @@ async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Resu
     wait_for_alarm(&cluster, "disk-low", 3).await?;
     let until = Instant::now() + scale(10 * TTL, 2 * TTL);
     let mut round = 0;
-    while Instant::now() < until {
+    while round < 3 || (is_timed() && Instant::now() < until) {
         at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
         let refused = pile.grow().await.err().context("there is no room")?;
         ensure!(refused.reason() == Some("DISK_FULL"), "{refused}");
         round += 1;
     }
     pile.shrink().await?;
-    let (code, text) = status(&cluster)?;
-    ensure!(code == Some(6) && text.contains("disk-low: "), "{code:?} {text}");
+    status_says(&cluster, 6, "disk-low: ")?;
     report(
         "full disk",
         format!("{round} rounds of a master at work, {} MiB left", free(&disk.path())? >> 20),
@@ -323,7 +311,7 @@ async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Resu
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_data_takes_no_disk_space_before_long() -> anyhow::Result<()> {
     let values = scale(2_000, 400);
-    let cluster = Cluster::start(3, Options::default()).await?;
+    let cluster = Cluster::start(scale(3, 1), Options::default()).await?;
     let mut pile = Pile::start(&cluster.client()).await?;
     while pile.values < values {
         pile.grow().await?;
@@ -358,8 +346,8 @@ async fn deleted_data_takes_no_disk_space_before_long() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if is_skipped("full disk of a leader", base)? {
-        return Ok(());
+    if let Some(why) = loopfs::unavailable(base) {
+        return skip(&why);
     }
     let disk = LoopFs::create(base, DISK)?;
     let others = tempfile::tempdir()?;
@@ -380,7 +368,7 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
     })
     .await?;
     wait_for_alarm(&cluster, "disk-low", 1).await?;
-    for round in 0..10 {
+    for round in 0..scale(10, 3) {
         pile.grow().await.context("the other two have room")?;
         at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
     }

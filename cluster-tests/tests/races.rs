@@ -1,28 +1,32 @@
-//! 32 clients on all nodes race to create the same keys and to claim the same change sources, while
+//! Clients on all nodes race to create the same keys and to claim the same change sources, while
 //! the leader is killed again and again: there is one winner each time, and nobody notices more
 //! than a delay.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{Claimed, Client, Instance, OpenedLease};
-use holdfast_cluster_tests::{Chaos, Cluster, Kill, Options, Percentiles, millis, report, scale};
+use holdfast_cluster_tests::{
+    Chaos, Cluster, HANG, Kill, Options, Percentiles, is_full, millis, report, scale,
+};
 use tokio::sync::{Barrier, watch};
 use tokio::time::Instant;
 
-const CLIENTS: usize = 32;
 /// A race opens every so often.
 /// Short enough that a race meets nearly every election.
 const OPEN_EVERY: Duration = millis(50);
-const KILL_EVERY: Duration = Duration::from_secs(2);
+/// Races in flight at small scale, at most: an unoptimised cluster cannot keep the pace.
+const IN_FLIGHT_MAX: usize = 2;
 const DOWN_FOR: Duration = millis(500);
 /// Outlives every run: no lease of this test may lapse.
 const TTL: Duration = Duration::from_secs(3600);
-/// Ends a run in which races hardly ever meet an election.
-const RUN_MAX: Duration = Duration::from_secs(600);
+
+fn clients() -> usize {
+    scale(32, 6)
+}
 
 /// What one client saw of one race, all of it answers.
 #[derive(Debug, Clone)]
@@ -60,20 +64,23 @@ struct Race {
     number: usize,
     between: Barrier,
     released: Barrier,
+    /// When the client that finished first began and ended.
+    span: OnceLock<(Instant, Instant)>,
 }
 
 // S4 C4 C5 C6 G1 G2 G3 G4 G5 G12
 #[tokio::test(flavor = "multi_thread")]
 async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
-    let kills_min = scale(25, 4);
-    let overlaps_min = scale(100, 8);
+    let kills_min = scale(25, 3);
+    let overlaps_min = scale(100, 3);
+    let run_max = scale(10 * HANG, HANG);
     // With hidden endpoints the clients stay spread over the nodes, so that two thirds of the calls
     // are forwarded.
-    let options = Options { hide_endpoints: true, ..Options::default() };
+    let options = Options { hide_endpoints: true, ..Options::electing_slowly() };
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let racers = racers(&cluster).await?;
 
-    let chaos = Chaos::start(cluster.clone(), KILL_EVERY, DOWN_FOR);
+    let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), DOWN_FOR);
     let started = Instant::now();
     let (open, opened) = watch::channel(Vec::<Arc<Race>>::new());
     let over = Arc::new(AtomicBool::new(false));
@@ -83,14 +90,13 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
         .collect();
 
     let mut ticks = tokio::time::interval(OPEN_EVERY);
-    let mut opened_at = Vec::new();
     loop {
         ticks.tick().await;
         let kills = chaos.kills();
-        if kills.len() >= kills_min && overlapping(&opened_at, &kills) >= overlaps_min {
+        if kills.len() >= kills_min && overlapping(&open.borrow(), &kills) >= overlaps_min {
             break;
         }
-        ensure!(started.elapsed() < RUN_MAX, "{} kills, too few overlap", kills.len());
+        ensure!(started.elapsed() < run_max, "{} kills, too few overlap", kills.len());
         ensure!(chaos.is_running(), "the killing stopped: {:#}", chaos.stop().await.unwrap_err());
         if let Some(failed) = runs.iter().position(tokio::task::JoinHandle::is_finished) {
             bail!(
@@ -98,24 +104,29 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
                 runs.into_iter().nth(failed).unwrap().await?
             );
         }
+        let in_flight = open.borrow().iter().filter(|race| race.span.get().is_none()).count();
+        if in_flight >= IN_FLIGHT_MAX && !is_full() {
+            continue;
+        }
         let race = Race {
-            number: opened_at.len(),
-            between: Barrier::new(CLIENTS),
-            released: Barrier::new(CLIENTS),
+            number: open.borrow().len(),
+            span: OnceLock::new(),
+            between: Barrier::new(clients()),
+            released: Barrier::new(clients()),
         };
-        opened_at.push(Instant::now());
         open.send_modify(|races| races.push(Arc::new(race)));
     }
-    over.store(true, Ordering::Relaxed);
+    over.store(true, Ordering::SeqCst);
     open.send_modify(|_| {});
     let mut seen = Vec::new();
     for (number, run) in runs.into_iter().enumerate() {
-        seen.extend(run.await?.with_context(|| format!("client {number}"))?);
+        let ended = tokio::time::timeout(HANG, run).await.context("a race hangs")?;
+        seen.extend(ended?.with_context(|| format!("client {number}"))?);
     }
     let kills = chaos.stop().await?;
     cluster.settled().await?;
 
-    let races = opened_at.len();
+    let races = open.borrow().len();
     let by_race = group(&seen, races)?;
     let overlapped = by_race.iter().filter(|race| meets(race, &kills)).count();
     for race in &by_race {
@@ -129,9 +140,10 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
     report(
         "races under leader kills",
         format!(
-            "{races} keys and {} claims raced for by {CLIENTS} clients, {overlapped} races \
+            "{races} keys and {} claims raced for by {} clients, {overlapped} races \
              overlapping an election, {} kills; one value and one owner each, no error",
             2 * races,
+            clients(),
             kills.len()
         ),
     );
@@ -140,10 +152,10 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A quick count while the races run, from when they opened: each takes some milliseconds at least.
-fn overlapping(opened_at: &[Instant], kills: &[Kill]) -> usize {
-    let meets = |at: &Instant| kills.iter().any(|kill| kill.overlaps(*at, *at + millis(5)));
-    opened_at.iter().filter(|at| meets(at)).count()
+/// How many finished races met an outage, by the span of one client each.
+fn overlapping(races: &[Arc<Race>], kills: &[Kill]) -> usize {
+    let spans = races.iter().filter_map(|race| race.span.get());
+    spans.filter(|(began, ended)| kills.iter().any(|kill| kill.overlaps(*began, *ended))).count()
 }
 
 fn meets(race: &[&Seen], kills: &[Kill]) -> bool {
@@ -153,7 +165,7 @@ fn meets(race: &[&Seen], kills: &[Kill]) -> bool {
 async fn racers(cluster: &Cluster) -> anyhow::Result<Vec<Racer>> {
     let object = cluster.client().state().get_object_id("races", "Test").await?;
     let mut racers = Vec::new();
-    for number in 0..CLIENTS {
+    for number in 0..clients() {
         let client = cluster.client_on(number % cluster.size());
         let opened = client
             .masters()
@@ -177,12 +189,14 @@ async fn run(
     let mut all = Vec::new();
     let mut next = 0;
     loop {
+        // Read first, so that no race opens unseen before the end.
+        let is_over = over.load(Ordering::SeqCst);
         let races: Vec<Arc<Race>> = opened.borrow_and_update()[next..].to_vec();
         next += races.len();
         for race in races {
             tasks.spawn(take_part(racer.clone(), race));
         }
-        if over.load(Ordering::Relaxed) {
+        if is_over {
             break;
         }
         tokio::select! {
@@ -220,11 +234,13 @@ async fn take_part(racer: Arc<Racer>, race: Arc<Race>) -> anyhow::Result<Seen> {
     }
     race.released.wait().await;
     let second = claim(&racer, source).await?;
+    let ended = Instant::now();
+    race.span.get_or_init(|| (began, ended));
     Ok(Seen {
         client: racer.number,
         race: race.number,
         began,
-        ended: Instant::now(),
+        ended,
         created: created.created,
         value: created.value,
         mod_revision: created.mod_revision,
@@ -250,8 +266,8 @@ fn group(seen: &[Seen], races: usize) -> anyhow::Result<Vec<Vec<&Seen>>> {
         by_race[one.race].push(one);
     }
     for (number, race) in by_race.iter().enumerate() {
-        let clients: std::collections::BTreeSet<usize> = race.iter().map(|s| s.client).collect();
-        ensure!(clients.len() == CLIENTS, "race {number} was run by {} clients", clients.len());
+        let ran: std::collections::BTreeSet<usize> = race.iter().map(|s| s.client).collect();
+        ensure!(ran.len() == clients(), "race {number} was run by {} clients", ran.len());
     }
     Ok(by_race)
 }

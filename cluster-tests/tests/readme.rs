@@ -2,13 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::holdfast;
+use holdfast_cluster_tests::{HANG, PATIENCE, holdfast, slow_elections};
 
-/// Longest wait for an election. Far above what it takes: it ends a test that hangs.
-const SETTLE_MAX: Duration = Duration::from_secs(30);
 /// What a command prints stands behind it.
 const PRINTS: &str = "#=>";
 
@@ -35,6 +33,8 @@ impl Scratch {
             .env("HOLDFAST_BIN", &self.holdfast)
             .env("XDG_STATE_HOME", self.dir.path())
             .env("XDG_DATA_HOME", self.dir.path())
+            .envs([PATIENCE])
+            .envs(slow_elections())
             .stdin(Stdio::null())
             .output()
             .with_context(|| format!("run {line}"))
@@ -64,15 +64,15 @@ impl Scratch {
 }
 
 impl Scratch {
-    /// Healthy or degraded, once a leader is elected.
+    /// Waits until the status is what the comment on its line says: degraded, or else healthy.
     fn status(&self, command: &str) -> anyhow::Result<()> {
-        let began = Instant::now();
+        let (began, exit) = (Instant::now(), if command.contains("degraded") { 6 } else { 0 });
         loop {
             let output = self.run(command)?;
-            if matches!(output.status.code(), Some(0 | 6)) {
+            if output.status.code() == Some(exit) {
                 return Ok(());
             }
-            ensure!(began.elapsed() < SETTLE_MAX, "{command}: {output:?}");
+            ensure!(began.elapsed() < HANG, "{command}: {output:?}");
         }
     }
 }

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use holdfast_client::Role;
 use holdfast_cluster_tests::http::{self, Page};
 use holdfast_cluster_tests::{
-    Cluster, NodeProcess, Options, bound, millis, ports, report, wait_for,
+    Cluster, HANG, NodeProcess, Options, bound, millis, ports, report, wait_for,
 };
 use serde_json::Value;
 use tokio::time::Instant;
@@ -32,22 +33,46 @@ async fn becomes(cluster: &Cluster, index: usize, status: u16) -> anyhow::Result
         .await
 }
 
+/// Kills two of three nodes, the follower first. Returns the one that is left, which has this role, and the time
+/// of the second kill.
+async fn leave_alone(cluster: &Cluster, role: Role) -> anyhow::Result<(usize, Instant)> {
+    let began = Instant::now();
+    loop {
+        let leader = cluster.leader().await?;
+        let (first, follower) = ((leader + 1) % 3, (leader + 2) % 3);
+        let (second, left) =
+            if role == Role::Leader { (follower, leader) } else { (leader, follower) };
+        cluster.kill(first);
+        becomes(cluster, left, 200).await?;
+        cluster.kill(second);
+        let lost = Instant::now();
+        // An election may have come between the look and the kill.
+        if (cluster.status(left).await?.role == Role::Leader) == (role == Role::Leader) {
+            return Ok((left, lost));
+        }
+        ensure!(began.elapsed() < HANG, "the node that is left is never a {role:?}");
+        start_others(cluster, left)?;
+    }
+}
+
+fn start_others(cluster: &Cluster, left: usize) -> anyhow::Result<()> {
+    (0..3).filter(|index| *index != left).try_for_each(|index| cluster.start_node(index))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
-    let leader = cluster.leader().await?;
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
     for index in 0..3 {
-        let page = becomes(&cluster, index, 200).await?;
-        let said = format!("ready: n{} leads in term ", leader + 1);
-        ensure!(page.body.starts_with(&said), "n{}: {page:?}", index + 1);
+        let names_leader = async || {
+            let said = format!("ready: n{} leads in term ", cluster.leader_now().await? + 1);
+            let page = ready(&cluster, index).await.ok()?;
+            (page.status == 200 && page.body.starts_with(&said)).then_some(())
+        };
+        cluster
+            .wait(&format!("n{} is ready and names the leader", index + 1), names_leader)
+            .await?;
     }
-    let left = (0..3).find(|index| *index != leader).context("there are three")?;
-    let other = (0..3).find(|index| ![leader, left].contains(index)).context("there are three")?;
-    cluster.kill(other);
-    becomes(&cluster, left, 200).await?;
-
-    cluster.kill(leader);
-    let lost = Instant::now();
+    let (left, lost) = leave_alone(&cluster, Role::Follower).await?;
     let page = wait_for("it is not ready", bound(NOT_READY_WITHIN), || async {
         ready(&cluster, left).await.ok().filter(|page| page.status == 503)
     })
@@ -60,7 +85,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     ensure!((alive.status, alive.body.as_str()) == (200, "alive\n"), "{alive:?}");
 
     // What it is asked meanwhile is held, and seen to be.
-    let state = cluster.client_only(left).with_timeout(Duration::from_secs(30)).state();
+    let state = cluster.client_only(left).state();
     let held = tokio::spawn(async move { state.get_object_id("held", "Test").await });
     cluster
         .wait("a call is held", || async {
@@ -72,8 +97,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     ensure!(now.value("holdfast_ready") == Some(0.0));
     ensure!(now.value("holdfast_raft_is_leader") == Some(0.0));
 
-    cluster.start_node(leader)?;
-    cluster.start_node(other)?;
+    start_others(&cluster, left)?;
     for index in 0..3 {
         becomes(&cluster, index, 200).await?;
     }
@@ -83,20 +107,14 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_lost_its_quorum_is_not_ready() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
-    let leader = cluster.leader().await?;
-    becomes(&cluster, leader, 200).await?;
-    for index in (0..3).filter(|index| *index != leader) {
-        cluster.kill(index);
-    }
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let (leader, _) = leave_alone(&cluster, Role::Leader).await?;
     let page = wait_for("it is not ready", bound(NOT_READY_WITHIN), || async {
         ready(&cluster, leader).await.ok().filter(|page| page.status == 503)
     })
     .await?;
     ensure!(page.body.starts_with("not ready: "), "{page:?}");
-    for index in (0..3).filter(|index| *index != leader) {
-        cluster.start_node(index)?;
-    }
+    start_others(&cluster, leader)?;
     becomes(&cluster, leader, 200).await?;
     cluster.finish().await
 }
@@ -138,7 +156,7 @@ async fn logs_are_json_where_that_is_asked_for() -> anyhow::Result<()> {
 fn start_unit(dir: &Path, [client, peer]: [&str; 2], more: &[&str]) -> anyhow::Result<NodeProcess> {
     let path = |name| dir.join(name).to_string_lossy().into_owned();
     let manager = UnixDatagram::bind(path("notify"))?;
-    manager.set_read_timeout(Some(Duration::from_secs(30)))?;
+    manager.set_read_timeout(Some(HANG))?;
     let args = ["serve", "--data-dir", &path("data"), "--client-addr", client, "--peer-addr", peer];
     let args = args.iter().chain(more).map(|&arg| arg.to_owned()).collect();
     let env = vec![("NOTIFY_SOCKET".to_owned(), path("notify"))];

@@ -1,13 +1,13 @@
 //! A node recognises its data directory after a reboot, which may give its disk another device number
 //! and its directory another inode number. // N1
 
-use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use anyhow::ensure;
 use holdfast_cluster_tests::loopfs::{self, LoopFs, Overlay};
-use holdfast_cluster_tests::{Cluster, Options, report};
+use holdfast_cluster_tests::{Cluster, HANG, Options, skip};
 
 /// Sparse, and above the disk that a node keeps free.
 const DISK_BYTES: u64 = 1 << 30;
@@ -16,9 +16,7 @@ const DISK_BYTES: u64 = 1 << 30;
 async fn a_data_directory_is_recognised_after_a_reboot() -> anyhow::Result<()> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     if let Some(why) = loopfs::unavailable(base) {
-        report("reboot", format!("SKIPPED: {why}"));
-        writeln!(std::io::stderr(), "\nSKIPPED the reboots: {why}\n")?;
-        return Ok(());
+        return skip(&why);
     }
     let disks = || {
         Ok::<_, anyhow::Error>([
@@ -29,7 +27,7 @@ async fn a_data_directory_is_recognised_after_a_reboot() -> anyhow::Result<()> {
 
     let mut ext4 = disks()?;
     let dir = ext4[0].path().join("node");
-    survives(dir, || loopfs::reboot_in_other_order(&mut ext4)).await?;
+    survives(dir, || swap(&mut ext4)).await?;
 
     let mut ext4 = disks()?;
     // The second one takes the number of the first.
@@ -37,15 +35,25 @@ async fn a_data_directory_is_recognised_after_a_reboot() -> anyhow::Result<()> {
     let dir = overlays[0].path().join("node");
     survives(dir, || {
         overlays.clear();
-        loopfs::reboot_in_other_order(&mut ext4)?;
-        overlays = vec![Overlay::mount(&ext4[1])?, Overlay::mount(&ext4[0])?];
+        swap(&mut ext4)?;
+        overlays = vec![Overlay::mount(&ext4[0])?, Overlay::mount(&ext4[1])?];
         Ok(())
     })
     .await
 }
 
+/// Reboots, and mounts the disks in the opposite order of the last time.
+fn swap(disks: &mut [LoopFs]) -> anyhow::Result<()> {
+    loopfs::reboot_in_other_order(disks)?;
+    disks.reverse();
+    Ok(())
+}
+
 /// Whether a node goes on in that directory after a reboot that has changed its device number.
-async fn survives(dir: PathBuf, reboot: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+async fn survives(
+    dir: PathBuf,
+    mut reboot: impl FnMut() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let options = Options { data_dirs: Some(vec![dir.clone()]), ..Options::default() };
     let cluster = Cluster::start(1, options).await?;
     let client = cluster.client();
@@ -54,9 +62,12 @@ async fn survives(dir: PathBuf, reboot: impl FnOnce() -> anyhow::Result<()>) -> 
     cluster.kill(0);
 
     let device = || std::fs::metadata(&dir).map(|metadata| metadata.dev());
-    let before = device()?;
-    reboot()?;
-    ensure!(device()? != before, "the device is {before} again: nothing was tested");
+    let (before, began) = (device()?, Instant::now());
+    // Other tests take and free device numbers too, so one reboot may give the same number again.
+    while device()? == before {
+        ensure!(began.elapsed() < HANG, "the device is always {before}: nothing was tested");
+        reboot()?;
+    }
 
     cluster.start_node(0)?;
     cluster.leader().await?;

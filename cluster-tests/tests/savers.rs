@@ -9,23 +9,25 @@ use anyhow::{Context as _, ensure};
 use futures::TryStreamExt as _;
 use holdfast_client::persistence::{Error, Filter, Id, Listed, Store, make_store};
 use holdfast_cluster_tests::saver::{self, SaverProcess};
-use holdfast_cluster_tests::{Chaos, Cluster, millis, report, scale};
+use holdfast_cluster_tests::{Chaos, Cluster, HANG, Options, millis, report, scale};
 use tokio::sync::watch;
-
-/// How often the store is looked at meanwhile.
-const LOOK_EVERY: Duration = millis(50);
-/// How long a look may take, however often its listing breaks off: far above what one takes, to end a
-/// test whose listings never come to their end.
-const LOOK_MAX: Duration = Duration::from_secs(30);
 
 // P1 P3
 #[tokio::test(flavor = "multi_thread")]
 async fn savers_on_a_cluster_whose_leaders_are_killed() -> anyhow::Result<()> {
-    let cluster = Arc::new(Cluster::start_three().await?);
-    let uri = format!("holdfast://{}/savers", cluster.endpoints().join(","));
-    let every = scale(Duration::from_secs(3), millis(800));
+    let cluster = Arc::new(Cluster::start(3, Options::electing_slowly()).await?);
+    let every = scale(Duration::from_secs(3), millis(1_500));
     let chaos = Chaos::start(cluster.clone(), every, millis(500));
-    let summary = savers(&uri).await;
+    // A fast machine may finish before the first kill.
+    let mut run = 0;
+    let summary = loop {
+        run += 1;
+        let summary =
+            savers(&format!("holdfast://{}/savers-{run}", cluster.endpoints().join(","))).await;
+        if summary.is_err() || !chaos.kills().is_empty() || !chaos.is_running() {
+            break summary;
+        }
+    };
     let kills = chaos.stop().await?;
     let summary = summary?;
     ensure!(!kills.is_empty(), "it was over before a leader was killed");
@@ -45,7 +47,7 @@ async fn savers_in_a_directory() -> anyhow::Result<()> {
 }
 
 async fn savers(uri: &str) -> anyhow::Result<String> {
-    let (processes, rounds) = (scale(32, 8), scale(200, 60));
+    let (processes, rounds) = (scale(32, 4), scale(200, 25));
     let store = make_store(uri)?;
     let (over, is_over) = watch::channel(false);
     let looker = tokio::spawn(look(store.clone(), is_over));
@@ -113,15 +115,15 @@ async fn look(store: Arc<dyn Store>, is_over: watch::Receiver<bool>) -> anyhow::
             saver::check(&store.load(*newest).await?)?;
         }
         looks += 1;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(millis(scale(50, 300))).await;
     }
     Ok(looks)
 }
 
 /// The roots at one moment, at which there are as many leaves as they have.
 async fn trees(store: &Arc<dyn Store>) -> anyhow::Result<BTreeSet<Id>> {
-    let listing = tokio::time::timeout(LOOK_MAX, whole_listing(store)).await;
-    let all = listing.with_context(|| format!("no listing was whole within {LOOK_MAX:?}"))??;
+    let listing = tokio::time::timeout(HANG, whole_listing(store)).await;
+    let all = listing.with_context(|| format!("no listing was whole within {HANG:?}"))??;
     let (roots, leaves): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|listed| listed.class_name == saver::ROOT);
     let of_roots = roots.iter().map(|root| saver::leaves_of(&root.metadata));

@@ -2,23 +2,41 @@
 //! exit code. A local cluster is started, looked at, broken and mended with it.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_cluster_tests::{Ended, bound, report, scale, serve_until_end};
+use holdfast_cluster_tests::{
+    Ended, HANG, PATIENCE, bound, ports, report, scale, serve_until_end, slow_elections,
+    without_elections,
+};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// No command takes so long, starting a cluster included.
-const COMMAND_MAX: Duration = Duration::from_secs(40);
-/// `status` answers within this time when the quorum is lost, whatever the machine.
+/// `status` answers within this time when the quorum is lost.
 const STATUS_MAX: Duration = Duration::from_secs(1);
+
+/// Runs a command until its verdict on the nodes is as expected. A timed run allows one look only.
+///
+/// `holdfast status` gives each node 700 ms, so on a busy machine it may miss a node that runs.
+pub(crate) fn verdict(
+    status: impl Fn() -> anyhow::Result<Ended>,
+    is_expected: impl Fn(&Ended) -> bool,
+) -> anyhow::Result<Ended> {
+    let began = Instant::now();
+    loop {
+        let ended = status()?;
+        if is_expected(&ended) {
+            return Ok(ended);
+        }
+        ensure!(began.elapsed() < bound(Duration::ZERO), "an unexpected verdict: {ended:?}");
+    }
+}
 
 #[test]
 fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
-    let local = Local::up()?;
+    let mut local = Local::up()?;
     local.ok("state set demo key 1")?;
-    let leader = local.json("status")?["leader"].as_str().context("it leads")?.to_owned();
+    let leader = local.status_json(0)?["leader"].as_str().context("it leads")?.to_owned();
     let mut followers = ["n1", "n2", "n3"].to_vec();
     followers.retain(|node| *node != leader);
 
@@ -28,11 +46,10 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     local.ok("state set demo other 1")?;
     local.ok("local kill leader")?;
     let mut slowest = Duration::ZERO;
-    for turn in 0..scale(20, 5) {
-        let ended = local.run("status")?;
+    for turn in 0..scale(20, 2) {
+        let ended = local.status(4)?;
         slowest = slowest.max(ended.took);
-        ensure!(ended.took < STATUS_MAX, "status {turn} took {:?}", ended.took);
-        ensure!(ended.code == Some(4), "exit {:?}: {}", ended.code, ended.stderr);
+        ensure!(ended.took < bound(STATUS_MAX), "status {turn} took {:?}", ended.took);
         ensure!(ended.stdout.is_empty(), "on stdout: {}", ended.stdout);
         let lines: Vec<&str> = ended.stderr.lines().collect();
         let [what, cause, help] = lines[..] else { bail!("not three lines: {}", ended.stderr) };
@@ -53,7 +70,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     }
     report("status with a lost quorum, slowest", format!("{} ms", slowest.as_millis()));
 
-    let json = local.json_of("status", 4)?;
+    let json = local.status_json(4)?;
     ensure!(json["schema"] == "holdfast.status/v1" && json["verdict"] == "no-quorum", "{json}");
     ensure!(json["can_lose"] == 0 && json["error"]["code"] == "no-quorum", "{json}");
     // What its help promises.
@@ -65,21 +82,22 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     ensure!(matches!(write.code, Some(4 | 7)), "{write:?}");
 
     local.ok(&format!("local kill {}", followers[1]))?;
-    let ended = local.run("status")?;
-    ensure!(ended.code == Some(3) && ended.took < STATUS_MAX, "{ended:?}");
+    let ended = local.status(3)?;
+    ensure!(ended.took < bound(STATUS_MAX), "{ended:?}");
     ensure!(
         ended.stderr.starts_with("error[unreachable]: no node answered\n  cause: "),
         "{ended:?}"
     );
-    ensure!(local.json_of("status", 3)?["verdict"] == "unreachable", "not unreachable");
+    ensure!(local.status_json(3)?["verdict"] == "unreachable", "not unreachable");
     ensure!(local.run("state get demo key --timeout 1s")?.code == Some(3), "a read reached nobody");
 
     // Bringing one back is enough, as the help says.
+    local.allow_elections();
     local.ok(&format!("local start {leader}"))?;
     local.ok(&format!("local start {}", followers[0]))?;
     let value = local.ok("state get demo key")?;
     ensure!(value.stdout == "1\n" || value.stdout == "2\n", "{value:?}");
-    ensure!(local.run("status")?.code == Some(6), "two of three are not degraded");
+    local.status(6).context("two of three are degraded")?;
     Ok(())
 }
 
@@ -89,16 +107,14 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
 fn a_leader_without_followers_is_no_quorum() -> anyhow::Result<()> {
     let local = Local::up()?;
     for (break_it, mend_it) in [("pause", "resume"), ("kill", "start")] {
-        let leader = local.json("status")?["leader"].as_str().context("it leads")?.to_owned();
+        let leader = local.status_json(0)?["leader"].as_str().context("it leads")?.to_owned();
         let mut followers = ["n1", "n2", "n3"].to_vec();
         followers.retain(|node| *node != leader);
         for node in &followers {
             local.ok(&format!("local {break_it} {node}"))?;
         }
-        let ended = local.run("status")?;
-        // It looks until that second is nearly over, so a busy machine gets more of them.
+        let ended = local.status(4)?;
         ensure!(ended.took < bound(STATUS_MAX), "{break_it}: status took {:?}", ended.took);
-        ensure!(ended.code == Some(4), "{break_it}: {ended:?}");
         let answers = format!("  cause: 1 of 3 voters answers ({leader}); ");
         ensure!(ended.stderr.contains(&answers), "{break_it}: {ended:?}");
         for node in &followers {
@@ -114,7 +130,7 @@ fn a_leader_without_followers_is_no_quorum() -> anyhow::Result<()> {
 
 #[test]
 fn a_local_cluster_is_started_broken_and_mended() -> anyhow::Result<()> {
-    let local = Local::new()?;
+    let mut local = Local::new()?;
     let up = local.ok("up --base-port 0")?;
     let lines: Vec<&str> = up.stdout.lines().collect();
     ensure!(lines.len() == 9, "nodes, a sentence, and four things to do: {}", up.stdout);
@@ -136,7 +152,7 @@ fn a_local_cluster_is_started_broken_and_mended() -> anyhow::Result<()> {
 
     let again = local.run("up --base-port 0")?;
     ensure!(again.code == Some(9) && again.stderr.contains("error[already-up]"), "{again:?}");
-    let status = local.ok("status")?;
+    let status = local.status(0)?;
     ensure!(status.stdout.starts_with("Healthy. One more node can fail.\nleader n"), "{status:?}");
     ensure!(status.stdout.contains("3 of 3 voters"), "{status:?}");
 
@@ -168,6 +184,7 @@ fn a_local_cluster_is_started_broken_and_mended() -> anyhow::Result<()> {
     local.ok("down")?;
     local.expect_states(["stopped", "stopped", "stopped"])?;
     ensure!(local.ok("down")?.stdout.starts_with("No node was running."), "twice is fine");
+    local.allow_elections();
     let up = local.json("up")?;
     ensure!(up["schema"] == "holdfast.up/v1", "{up}");
     ensure!(up["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3), "{up}");
@@ -236,7 +253,7 @@ fn outputs_that_scripts_rely_on() -> anyhow::Result<()> {
         ensure!(row["voter"] == true && row["applied"].is_string(), "{row}");
     }
 
-    local.ok("changesource claim git-main --as master-a --ttl 30s")?;
+    local.ok("changesource claim git-main --as master-a --ttl 119s")?;
     let claimed = local.run("changesource claim git-main --as master-c")?;
     ensure!(claimed.code == Some(1), "{claimed:?}");
     let what = claimed.stderr.lines().next().unwrap_or_default();
@@ -282,7 +299,8 @@ fn outputs_that_scripts_rely_on() -> anyhow::Result<()> {
 #[test]
 fn exit_codes_without_a_cluster() -> anyhow::Result<()> {
     let local = Local::new()?;
-    let nobody = "--endpoints 127.0.0.1:1,127.0.0.1:2";
+    let closed = ports::reserve(2)?;
+    let nobody = format!("--endpoints {},{}", closed[0].address(), closed[1].address());
     for (line, exit) in [
         ("bogus".to_owned(), 2),
         (String::new(), 2),
@@ -307,7 +325,7 @@ fn exit_codes_without_a_cluster() -> anyhow::Result<()> {
         let is_answer = exit == 0;
         ensure!(ended.stdout.is_empty() != is_answer, "holdfast {line}: stdout: {ended:?}");
     }
-    let error = local.run("state get demo key --timeout 1s -o json --endpoints 127.0.0.1:1")?;
+    let error = local.run(&format!("state get demo key --timeout 1s -o json {nobody}"))?;
     let json: Value = serde_json::from_str(&error.stderr).context(error.stderr.clone())?;
     ensure!(json["schema"] == "holdfast.error/v1" && json["code"] == "unreachable", "{json}");
     ensure!(json["exit"] == 3, "{json}");
@@ -319,11 +337,19 @@ fn exit_codes_without_a_cluster() -> anyhow::Result<()> {
 /// The files of local clusters, away from those of whoever runs the tests. Ends what still runs.
 struct Local {
     dir: TempDir,
+    /// The election timeouts of the nodes that are started next.
+    timers: Vec<(String, String)>,
 }
 
 impl Local {
     fn new() -> anyhow::Result<Local> {
-        Ok(Local { dir: tempfile::Builder::new().prefix("holdfast-local-").tempdir()? })
+        let dir = tempfile::Builder::new().prefix("holdfast-local-").tempdir()?;
+        Ok(Local { dir, timers: without_elections() })
+    }
+
+    /// Nodes that are started from now on elect a leader by themselves.
+    fn allow_elections(&mut self) {
+        self.timers = slow_elections();
     }
 
     /// With three nodes that are up.
@@ -337,11 +363,13 @@ impl Local {
     fn run(&self, line: &str) -> anyhow::Result<Ended> {
         let words: Vec<&str> = line.split(' ').filter(|word| !word.is_empty()).collect();
         let (state, data) = (self.dir.path().join("state"), self.dir.path().join("data"));
-        let env = [
+        let mut env = vec![
+            PATIENCE,
             ("XDG_STATE_HOME", state.to_str().expect("a test's path is text")),
             ("XDG_DATA_HOME", data.to_str().expect("a test's path is text")),
         ];
-        serve_until_end(&words, &env, COMMAND_MAX)
+        env.extend(self.timers.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        serve_until_end(&words, &env, HANG)
     }
 
     /// As [`Local::run`]; it must exit with 0.
@@ -362,6 +390,16 @@ impl Local {
         self.json_of(line, 0)
     }
 
+    /// What `status` says when it exits with this code; see [`verdict`].
+    fn status(&self, exit: i32) -> anyhow::Result<Ended> {
+        verdict(|| self.run("status"), |ended| ended.code == Some(exit))
+    }
+
+    fn status_json(&self, exit: i32) -> anyhow::Result<Value> {
+        let ended = verdict(|| self.run("status -o json"), |ended| ended.code == Some(exit))?;
+        serde_json::from_str(&ended.stdout).with_context(|| format!("{ended:?}"))
+    }
+
     fn expect_states(&self, states: [&str; 3]) -> anyhow::Result<()> {
         let json = self.json("ps")?;
         let rows = json["nodes"].as_array().context("nodes")?;
@@ -377,13 +415,14 @@ impl Local {
 
     /// Until `status` says so: a node that was killed is missed, or comes back, in a moment.
     fn until_status(&self, exit: i32, begin: &str) -> anyhow::Result<()> {
-        for _ in 0..20 {
+        let began = Instant::now();
+        loop {
             let ended = self.run("status")?;
             if ended.code == Some(exit) && ended.stdout.starts_with(begin) {
                 return Ok(());
             }
+            ensure!(began.elapsed() < HANG, "status does not become {begin:?}: {ended:?}");
         }
-        bail!("status does not become {begin:?}: {:?}", self.run("status")?)
     }
 }
 

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{Event, WatchFilter, WatchOptions};
-use holdfast_cluster_tests::{Cluster, Options, bound, report, scale};
+use holdfast_cluster_tests::{Cluster, HANG, Options, bound, report, scale};
 use holdfast_proto::v1;
 use holdfast_proto::v1::stm_client::StmClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
+use crate::metrics::Exposition;
 use crate::raw::{Raw, refused};
 
 const MIB: usize = 1 << 20;
-const WAIT_MAX: Duration = Duration::from_secs(30);
 /// When a reader that stopped has been cut off.
 const CUT_OFF_MAX: Duration = Duration::from_secs(12);
 
@@ -252,27 +252,31 @@ async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let before = cluster.status(leader).await?.requests_proposed;
     let over = Arc::new(AtomicBool::new(false));
-    let wins = tokio::spawn({
+    let (won, wins) = tokio::sync::watch::channel(0_u64);
+    let winning = tokio::spawn({
         let over = Arc::clone(&over);
         async move {
             let mut wins = 0_u64;
             while !over.load(Ordering::Relaxed) {
                 committed(&winner.commit(vec![], vec![put(b"hot", wins.to_string())]).await?)?;
                 wins += 1;
+                won.send_replace(wins);
             }
             Ok::<u64, anyhow::Error>(wins)
         }
     });
-    let losses = 2 * scale(1000, 200);
+    let mut losses = 0;
     for raw in &mut both {
-        for _ in 0..losses / 2 {
+        let goal = (losses + scale(1000, 50), *wins.borrow() + 10);
+        while (losses < goal.0 || *wins.borrow() < goal.1) && !winning.is_finished() {
+            losses += 1;
             let lost = raw.commit(vec![is(b"hot", 1, first)], vec![put(b"hot", "lost")]).await?;
             ensure!(!lost.committed, "{lost:?}");
             committed(&raw.commit(vec![is(b"still", 1, first)], vec![]).await?)?;
         }
     }
     over.store(true, Ordering::Relaxed);
-    let wins = wins.await??;
+    let wins = winning.await??;
     let proposed = cluster.status(leader).await?.requests_proposed - before;
     report(
         "commits that lose to others on their way",
@@ -296,7 +300,7 @@ async fn commits_of_one_session_that_overlap_keep_their_order() -> anyhow::Resul
     let send = |mut stm: StmClient<Channel>, request: v1::CommitRequest| {
         tokio::spawn(async move { stm.commit(request).await })
     };
-    for round in 0..10 {
+    for round in 0..scale(10, 3) {
         let before = cluster.status(leader).await?.requests_proposed;
         // Nothing is committed until they are back.
         for index in &followers {
@@ -318,6 +322,13 @@ async fn commits_of_one_session_that_overlap_keep_their_order() -> anyhow::Resul
         let writes = vec![put(b"x", "2")];
         let request = v1::CommitRequest { context, comparisons, writes, ..Default::default() };
         let creates = send(raw.stm.clone(), request);
+        let has_arrived = async || {
+            let now = Exposition::of(&cluster, leader).await.ok()?;
+            let waiting = now.value(r#"holdfast_waiting_calls{queue="proposed"}"#)?;
+            let is_proposed = cluster.status(leader).await.ok()?.requests_proposed > before + 1;
+            (waiting > 0.0 || is_proposed || creates.is_finished()).then_some(())
+        };
+        cluster.wait("the second commit waits too, or is answered", has_arrived).await?;
         for index in &followers {
             cluster.resume(*index)?;
         }
@@ -369,9 +380,10 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
     let accounts = (0..ACCOUNTS).map(|nth| put(&key(nth), value(100))).collect();
     committed(&writer.commit(vec![], accounts).await?)?;
     committed(&writer.commit(vec![], vec![put(b"another", "1")]).await?)?;
+    let (stop, stopped) = tokio::sync::watch::channel(false);
     let writing = tokio::spawn(async move {
         let mut amounts = vec![100_u64; ACCOUNTS];
-        for nth in 0..scale(2000, 300) {
+        for nth in (0..).take_while(|nth| *nth < scale(2000, 0) || !*stopped.borrow()) {
             let (from, to) = (nth % ACCOUNTS, ACCOUNTS - 1 - nth % ACCOUNTS);
             (amounts[from], amounts[to]) = (amounts[from] - 1, amounts[to] + 1);
             let both = [from, to].map(|nth| put(&key(nth), value(amounts[nth])));
@@ -380,7 +392,7 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
         Ok::<(), anyhow::Error>(())
     });
     let (mut listings, mut revisions) = (0, std::collections::BTreeSet::new());
-    while listings < 3 || !writing.is_finished() {
+    while !writing.is_finished() {
         let responses = list(&mut reader, b"account/").await?;
         let (variables, at) = read(responses).await?;
         ensure!(variables.len() == ACCOUNTS, "{} variables", variables.len());
@@ -392,6 +404,7 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
         let sum: u64 = amounts.sum::<anyhow::Result<u64>>()?;
         ensure!(sum == 100 * ACCOUNTS as u64, "{sum} at revision {at}");
         (listings, _) = (listings + 1, revisions.insert(at));
+        stop.send_replace(revisions.len() >= 4);
     }
     writing.await??;
     report(
@@ -478,7 +491,7 @@ async fn watches_tell_of_the_variables_that_they_ask_for() -> anyhow::Result<()>
     )?;
     let mut seen = Vec::new();
     while seen.len() < 4 {
-        let change = tokio::time::timeout(WAIT_MAX, watch.next()).await??;
+        let change = tokio::time::timeout(HANG, watch.next()).await??;
         let Event::Variable { key, version } = change.event else { bail!("{change:?}") };
         seen.push((change.revision, key, version));
     }

@@ -2,14 +2,10 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, Ended, holdfast, serve_until_end};
+use holdfast_cluster_tests::{Cluster, Ended, HANG, PATIENCE, holdfast, serve_until_end};
 use serde_json::{Value, json};
-
-/// Ends a test that hangs.
-const LONG: Duration = Duration::from_secs(60);
 
 /// The command, against a cluster.
 struct Stm {
@@ -19,7 +15,7 @@ struct Stm {
 impl Stm {
     fn run(&self, args: &[&str]) -> anyhow::Result<Ended> {
         let all = [&["stm"], args, &["--endpoints", &self.endpoints]].concat();
-        serve_until_end(&all, &[], LONG)
+        serve_until_end(&all, &[PATIENCE], HANG)
     }
 
     /// What it prints, if it exits with this.
@@ -37,7 +33,7 @@ impl Stm {
     /// With this on standard input.
     fn fed(&self, args: &[&str], input: &str) -> anyhow::Result<(Option<i32>, String)> {
         let mut command = Command::new(holdfast()?);
-        command.arg("stm").args(args).args(["--endpoints", &self.endpoints]);
+        command.envs([PATIENCE]).arg("stm").args(args).args(["--endpoints", &self.endpoints]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         child.stdin.take().context("it is piped")?.write_all(input.as_bytes())?;
         let output = child.wait_with_output()?;
@@ -153,12 +149,13 @@ async fn scripts_are_carried_out_whole() -> anyhow::Result<()> {
 
 /// Runs a command that does not end by itself, until it has printed so many lines.
 pub(crate) async fn first_lines(args: &[&str], count: usize) -> anyhow::Result<Vec<String>> {
-    let mut running = Command::new(holdfast()?).args(args).stdout(Stdio::piped()).spawn()?;
+    let mut running =
+        Command::new(holdfast()?).envs([PATIENCE]).args(args).stdout(Stdio::piped()).spawn()?;
     let printed = BufReader::new(running.stdout.take().context("it is piped")?);
     let read = tokio::task::spawn_blocking(move || {
         printed.lines().take(count).collect::<Result<Vec<String>, _>>()
     });
-    let read = tokio::time::timeout(LONG, read).await;
+    let read = tokio::time::timeout(HANG, read).await;
     running.kill()?;
     running.wait()?;
     let lines = read.context("it prints too little")???;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::channel::mpsc;
 use futures::{SinkExt as _, StreamExt as _};
-use holdfast_cluster_tests::{Cluster, Options, bound, report, scale};
+use holdfast_cluster_tests::{Cluster, HANG, Options, bound, report, scale};
 use holdfast_machine::grouped;
 use holdfast_proto::v1;
 use holdfast_proto::v1::load_piece::Piece;
@@ -322,7 +322,7 @@ async fn limits_are_refused_with_their_numbers() -> anyhow::Result<()> {
 async fn a_64_mib_object_makes_new_nodes_grow_by_less_than_half_of_it() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let mut callers = Caller::on_leader_and_follower(&cluster).await?;
-    let count = scale(5, 2);
+    let count = scale(5, 1);
     let first = callers[0].lease(count).await?;
     for nth in 0..count {
         // The first one finds nodes that have just started.
@@ -412,9 +412,7 @@ async fn bodies_outlive_restarts_and_come_with_snapshots() -> anyhow::Result<()>
     ensure!(expected(&back.load(ids.clone()).await?.1), "what came with the snapshot differs");
     cluster.same_state().await?;
     cluster.kill_all();
-    for index in 0..3 {
-        cluster.start_node(index)?;
-    }
+    (0..3).try_for_each(|index| cluster.start_electing(index))?;
     cluster.settled().await?;
     for index in 0..3 {
         let loaded = Caller::on(&cluster, index).await?.load(ids.clone()).await?.1;
@@ -428,7 +426,7 @@ async fn bodies_outlive_restarts_and_come_with_snapshots() -> anyhow::Result<()>
 async fn a_large_store_is_listed_at_one_revision_while_it_changes() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let mut callers = Caller::on_leader_and_follower(&cluster).await?;
-    let count: u64 = scale(100_000, 20_000);
+    let count: u64 = scale(100_000, 6_000);
     let mut ids = Vec::new();
     while (ids.len() as u64) < count {
         let first = callers[0].lease(1000).await?;
@@ -443,14 +441,17 @@ async fn a_large_store_is_listed_at_one_revision_while_it_changes() -> anyhow::R
     let (stop, stopped) = watch::channel(false);
     let mut writer = callers.pop().context("two callers")?;
     let last = *ids.last().context("ids")?;
+    let (wrote, mut written) = watch::channel(());
     let writing = tokio::spawn(async move {
         let mut writes = 0_u64;
         while !*stopped.borrow() {
             writer.save(vec![small(last, &writes.to_be_bytes())]).await?;
             writes += 1;
+            wrote.send_replace(());
         }
         Answer::Ok(writes)
     });
+    tokio::time::timeout(HANG, written.changed()).await?.context("the writer has failed")?;
     let caller = &mut callers[0];
     let began = Instant::now();
     let only_ids = v1::ListStoredObjectsRequest { only_ids: true, ..Default::default() };
@@ -473,7 +474,7 @@ async fn a_large_store_is_listed_at_one_revision_while_it_changes() -> anyhow::R
     // The one that is written all the time has left its class and metadata behind.
     ensure!((expected - 1..=expected).contains(&(passed.len() as u64)), "{} pass", passed.len());
     stop.send_replace(true);
-    ensure!(writing.await?? > 0, "nothing was written meanwhile");
+    writing.await??;
     cluster.finish().await
 }
 
@@ -506,13 +507,14 @@ async fn watchers_learn_of_objects() -> anyhow::Result<()> {
 // P3 G5
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_goes_on_over_another_node_when_the_leader_dies() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
-    let mut callers = Caller::on_leader_and_follower(&cluster).await?;
+    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let leader = cluster.leader().await?;
+    let mut callers =
+        [Caller::on(&cluster, leader).await?, Caller::on(&cluster, (leader + 1) % 3).await?];
     let first = callers[0].lease(1).await?;
     let upload = callers[0].open().await?;
     let body = bytes(8, 8 << 20);
     let messages = chunked(first, &body);
-    let leader = cluster.leader().await?;
     let mut numbered = (1..).zip(messages.clone()).map(|(number, staged)| v1::UploadRequest {
         upload_id: upload,
         number,

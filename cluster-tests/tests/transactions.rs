@@ -4,6 +4,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -12,20 +13,19 @@ use holdfast_client::stm::{
     CommitError, Interrupt, Isolation, Key, Store, TransactError, TransactOptions, Writes,
 };
 use holdfast_cluster_tests::{
-    Chaos, Cluster, Kill, Options, Percentiles, millis, report, scale, wait_for,
+    Chaos, Cluster, HANG, Kill, Options, Percentiles, is_timed, millis, report, scale, wait_for,
 };
 use tokio::sync::watch;
 
 const ACCOUNTS: usize = 10;
-const CLIENTS: usize = 16;
 const AT_FIRST: i64 = 1_000;
 const PHILOSOPHERS: usize = 5;
-const KILL_EVERY: Duration = Duration::from_secs(2);
 const DOWN_FOR: Duration = millis(500);
 /// One transfer of each client, or one meal of each philosopher, every so often.
 const PACE: Duration = millis(40);
-/// Ends a run in which the killing makes no progress, or nobody does.
-const RUN_MAX: Duration = Duration::from_secs(300);
+
+/// Transfers or meals of each client, at least: one transfer of each kind.
+const DONE_MIN: u64 = 4;
 
 fn account(number: usize) -> Key {
     Key::new(("account", number)).expect("a short key")
@@ -49,27 +49,43 @@ struct Trouble {
     cluster: Arc<Cluster>,
     chaos: Chaos,
     over: watch::Sender<bool>,
+    done: Vec<Arc<AtomicU64>>,
+}
+
+/// What a client and its [`Trouble`] share.
+struct Part {
+    is_over: watch::Receiver<bool>,
+    /// How many transfers or meals the client has finished.
+    done: Arc<AtomicU64>,
 }
 
 impl Trouble {
     async fn begin(cluster: Arc<Cluster>) -> Trouble {
-        let chaos = Chaos::start(cluster.clone(), KILL_EVERY, DOWN_FOR);
-        Trouble { cluster, chaos, over: watch::channel(false).0 }
+        let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), DOWN_FOR);
+        Trouble { cluster, chaos, over: watch::channel(false).0, done: Vec::new() }
     }
 
-    /// Ends once there were enough kills; returns what each client has done, and the kills.
+    fn part(&mut self) -> Part {
+        let done = Arc::new(AtomicU64::new(0));
+        self.done.push(Arc::clone(&done));
+        Part { is_over: self.over.subscribe(), done }
+    }
+
+    /// Ends once there were enough kills and no client has starved. Returns what each client has done, and the kills.
     async fn end<T: 'static>(
         self,
         clients: Vec<tokio::task::JoinHandle<anyhow::Result<T>>>,
     ) -> anyhow::Result<(Vec<T>, Vec<Kill>)> {
-        let kills_min = scale(20, 4);
-        wait_for("enough kills", RUN_MAX, || async {
-            let is_over = self.chaos.kills().len() >= kills_min || !self.chaos.is_running();
+        let kills_min = scale(20, 3);
+        wait_for("enough kills, and progress of every client", scale(5 * HANG, HANG), || async {
+            let all_did = self.done.iter().all(|done| done.load(Ordering::Relaxed) >= DONE_MIN);
+            let is_over =
+                (all_did && self.chaos.kills().len() >= kills_min) || !self.chaos.is_running();
             (is_over || clients.iter().any(|client| client.is_finished())).then_some(())
         })
         .await?;
         self.over.send_replace(true);
-        let done = tokio::time::timeout(RUN_MAX, futures::future::try_join_all(clients)).await;
+        let done = tokio::time::timeout(HANG, futures::future::try_join_all(clients)).await;
         let done = done.context("somebody hangs")??;
         let kills = self.chaos.stop().await?;
         self.cluster.settled().await?;
@@ -84,29 +100,28 @@ impl Trouble {
 
 /// Snapshots and purges all the time, so that kills meet them, and nodes that come back need one.
 fn options() -> Options {
-    let args = ["--snapshot-every-entries", "300", "--log-keep-entries", "50"];
-    Options { args: args.map(str::to_owned).to_vec(), ..Options::default() }
+    let (every, keep) = scale(("300", "50"), ("50", "10"));
+    let args = ["--snapshot-every-entries", every, "--log-keep-entries", keep];
+    Options { args: args.map(str::to_owned).to_vec(), ..Options::electing_slowly() }
 }
 
 // T2 T3 T4
 #[tokio::test(flavor = "multi_thread")]
 async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, options()).await?);
-    let mut accounts = cluster.client().stm().using((0..ACCOUNTS).map(account)).await?;
+    let mut accounts =
+        cluster.client().stm().with_budget(HANG).using((0..ACCOUNTS).map(account)).await?;
     accounts.iter_mut().try_for_each(|account| account.set(&AT_FIRST))?;
     accounts.commit().await?;
 
-    let trouble = Trouble::begin(cluster.clone()).await;
-    let clients = (0..CLIENTS)
-        .map(|number| {
-            let is_over = trouble.over.subscribe();
-            tokio::spawn(move_money(cluster.client_on(number), number, is_over))
-        })
+    let mut trouble = Trouble::begin(cluster.clone()).await;
+    let clients = (0..scale(16, 4))
+        .map(|number| tokio::spawn(move_money(cluster.client_on(number), number, trouble.part())))
         .collect();
     let (done, kills) = trouble.end(clients).await?;
 
     for node in cluster.running() {
-        let store = cluster.client_only(node).stm();
+        let store = cluster.client_only(node).stm().with_budget(HANG);
         let accounts = store.using((0..ACCOUNTS).map(account)).await?;
         let mut sum = 0;
         for account in accounts.iter() {
@@ -128,8 +143,9 @@ async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
     report(
         "money under leader kills",
         format!(
-            "{made} transfers in {runs} runs by {CLIENTS} clients between {ACCOUNTS} accounts, {} \
+            "{made} transfers in {runs} runs by {} clients between {ACCOUNTS} accounts, {} \
              kills; the sum is kept, each transfer counted once",
+            done.len(),
             kills.len()
         ),
     );
@@ -142,13 +158,14 @@ async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
 async fn move_money(
     client: Client,
     number: usize,
-    is_over: watch::Receiver<bool>,
+    Part { is_over, done }: Part,
 ) -> anyhow::Result<(u64, u64)> {
     let store = client.stm();
     let mut ticks = tokio::time::interval(PACE);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut made, mut runs) = (0, 0);
     while !*is_over.borrow() {
+        done.store(made, Ordering::Relaxed);
         ticks.tick().await;
         let from = rand::random_range(0..ACCOUNTS);
         let to = (from + rand::random_range(1..ACCOUNTS)) % ACCOUNTS;
@@ -190,7 +207,11 @@ async fn transfer_by_copies(
 ) -> anyhow::Result<u64> {
     for runs in 1.. {
         let keys = [account(from), account(to), transfers(number)];
-        let mut copies = store.using(keys).await?;
+        let mut copies = match store.using(keys).await {
+            // The budget for reaching a node is a time bound.
+            Err(holdfast_client::Error::Unavailable { .. }) if !is_timed() => continue,
+            copies => copies?,
+        };
         for (key, change) in
             [(account(from), -amount), (account(to), amount), (transfers(number), 1)]
         {
@@ -232,16 +253,13 @@ async fn is_applied(
 #[tokio::test(flavor = "multi_thread")]
 async fn philosophers_all_eat() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, options()).await?);
-    let trouble = Trouble::begin(cluster.clone()).await;
+    let mut trouble = Trouble::begin(cluster.clone()).await;
     let philosophers = (0..PHILOSOPHERS)
-        .map(|number| {
-            let is_over = trouble.over.subscribe();
-            tokio::spawn(dine(cluster.client_on(number), number, is_over))
-        })
+        .map(|number| tokio::spawn(dine(cluster.client_on(number), number, trouble.part())))
         .collect();
     let (eaten, kills) = trouble.end(philosophers).await?;
 
-    let store = cluster.client().stm();
+    let store = cluster.client().stm().with_budget(HANG);
     for (number, eaten) in eaten.iter().enumerate() {
         let counted = store.usevar(&meals(number)).await?.get::<u64>()?.unwrap_or(0);
         ensure!(counted == *eaten, "philosopher {number} ate {eaten} times, counted {counted}");
@@ -256,11 +274,7 @@ async fn philosophers_all_eat() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-async fn dine(
-    client: Client,
-    number: usize,
-    is_over: watch::Receiver<bool>,
-) -> anyhow::Result<u64> {
+async fn dine(client: Client, number: usize, Part { is_over, done }: Part) -> anyhow::Result<u64> {
     let store = client.stm();
     let options = TransactOptions { writes: Writes::Changed, ..TransactOptions::default() };
     let mut eaten = 0;
@@ -295,6 +309,7 @@ async fn dine(
         };
         while !is_applied(put_back()).await? {}
         eaten += 1;
+        done.store(eaten, Ordering::Relaxed);
     }
     Ok(eaten)
 }

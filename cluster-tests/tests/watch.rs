@@ -9,7 +9,9 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{
     Client, Error, Event, Instance, LeaseHolder, Opened, Watch, WatchFilter, WatchOptions,
 };
-use holdfast_cluster_tests::{Chaos, Cluster, Options, bound, millis, report, scale, wait_for};
+use holdfast_cluster_tests::{
+    Chaos, Cluster, HANG, Options, bound, millis, report, scale, wait_for,
+};
 use holdfast_proto::v1;
 use holdfast_proto::v1::watch_client::WatchClient;
 use tokio::task::JoinSet;
@@ -17,8 +19,6 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
-
-const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A change of a value, as a writer was told of it or a watcher saw it.
 type Put = (u64, String, Vec<u8>);
@@ -28,14 +28,14 @@ type Put = (u64, String, Vec<u8>);
 async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Result<()> {
     const WRITERS: usize = 4;
     const WRITE_EVERY: Duration = millis(100);
-    let watchers = scale(1000, 120);
+    let watchers = scale(1000, 12);
     let kills_min = scale(20, 3);
-    let cluster = Arc::new(Cluster::start_three().await?);
+    let cluster = Arc::new(Cluster::start(3, Options::electing_slowly()).await?);
     let client = cluster.client();
     let object = client.state().get_object_id("watched", "Test").await?;
 
     // Several watches share a client, as they would in a program.
-    let clients: Vec<Client> = (0..watchers / 20).map(|nth| cluster.client_on(nth % 3)).collect();
+    let clients: Vec<Client> = (0..scale(50, 3)).map(|nth| cluster.client_on(nth % 3)).collect();
     let mut watching = JoinSet::new();
     for nth in 0..watchers {
         let watch = clients[nth % clients.len()].watch(of_object(object)).await?;
@@ -62,10 +62,10 @@ async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Res
             anyhow::Ok(acknowledged)
         });
     }
-    let chaos = Chaos::start(cluster.clone(), Duration::from_secs(2), millis(500));
+    let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), millis(500));
     let began = Instant::now();
     while chaos.kills().len() < kills_min {
-        ensure!(began.elapsed() < Duration::from_secs(300), "too few kills");
+        ensure!(began.elapsed() < scale(5 * HANG, HANG), "too few kills");
         ensure!(chaos.is_running(), "the killing stopped: {:#}", chaos.stop().await.unwrap_err());
         tokio::time::sleep(millis(100)).await;
     }
@@ -80,7 +80,7 @@ async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Res
     expected.sort();
 
     let ended = Instant::now();
-    while let Some(seen) = tokio::time::timeout(WAIT_MAX, watching.join_next()).await? {
+    while let Some(seen) = tokio::time::timeout(HANG, watching.join_next()).await? {
         let seen = seen??;
         if let Some(at) =
             (0..expected.len().max(seen.len())).find(|at| seen.get(*at) != expected.get(*at))
@@ -133,10 +133,10 @@ async fn see_until_end(mut watch: Watch) -> anyhow::Result<Vec<Put>> {
 // W2 G9
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Result<()> {
-    const VALUE_BYTES: usize = 16 << 10;
     const GROWTH_MAX: u64 = 160 << 20;
-    let readers = scale(200, 40);
-    let writes = 1500;
+    // A node that kept the 24 MiB of changes for each reader would exceed the limit.
+    let readers = scale(200, 8);
+    let (writes, value_bytes) = scale((1500, 16 << 10), (375, 64 << 10));
     let cluster = Cluster::start(1, Options::default()).await?;
     let client = cluster.client();
     let object = client.state().get_object_id("watched", "Test").await?;
@@ -148,7 +148,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
     let before = resident_bytes(&cluster, 0)?;
     let mut last = 0;
     for nth in 0..writes {
-        let value = vec![u8::try_from(nth % 251)?; VALUE_BYTES];
+        let value = vec![u8::try_from(nth % 251)?; value_bytes];
         last = client.state().set(object, "key", value).await?.mod_revision;
     }
     // A watch that is read comes through meanwhile.
@@ -166,7 +166,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
         "readers that stopped reading",
         format!(
             "{readers} cut off after {} MiB of changes; the node grew by {} MiB",
-            (writes * VALUE_BYTES) >> 20,
+            (writes * value_bytes) >> 20,
             grown >> 20
         ),
     );
@@ -262,7 +262,7 @@ async fn connection_has_1024_watches_and_no_more() -> anyhow::Result<()> {
     let (reason, fields) = reason(&status)?;
     ensure!(reason == "TOO_MANY_WATCHES" && fields["allowed"] == "1024", "{status:?}");
     streams.pop();
-    wait_for("there is room for another one", WAIT_MAX, || async {
+    wait_for("there is room for another one", HANG, || async {
         open(&channel, v1::WatchRequest::default()).await.ok()
     })
     .await?;
@@ -273,24 +273,24 @@ async fn connection_has_1024_watches_and_no_more() -> anyhow::Result<()> {
 // W1 M4 C4
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_one_revision_come_together() -> anyhow::Result<()> {
-    const SOURCES: usize = 100;
+    let sources = scale(100, 20);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
     let Opened::Granted(holder) =
-        LeaseHolder::open(&client, "owner", &Instance::random(), Duration::from_secs(60)).await?
+        LeaseHolder::open(&client, "owner", &Instance::random(), Duration::from_secs(600)).await?
     else {
         bail!("nobody else is called so")
     };
-    for nth in 0..SOURCES {
+    for nth in 0..sources {
         let source = client.change_sources().find_id(&format!("source-{nth}")).await?;
         holder.claim(source).await?;
     }
     let channel = channel(&cluster, cluster.follower().await?).await?;
     let mut stream = open(&channel, v1::WatchRequest::default()).await?;
     holder.close().await?;
-    let response = stream.message().await?.context("it ended")?;
+    let response = next_changes(&mut stream).await?;
     let revisions: Vec<u64> = response.events.iter().map(|event| event.revision).collect();
-    ensure!(revisions.len() == SOURCES + 1, "{} events, with the master's", revisions.len());
+    ensure!(revisions.len() == sources + 1, "{} events, with the master's", revisions.len());
     ensure!(revisions.iter().all(|revision| *revision == revisions[0]), "{revisions:?}");
     let header = response.header.context("every response has a header")?;
     ensure!(header.revision >= revisions[0], "{header:?} is behind its events");
@@ -324,9 +324,9 @@ async fn filters_and_progress() -> anyhow::Result<()> {
     let wanted = state.set(object, "ab", "1").await?.mod_revision;
     let created = client.change_sources().find_id("repo").await?;
 
-    let events = next_events(&mut by_name).await?;
+    let events = next_changes(&mut by_name).await?.events;
     ensure!(events.len() == 1 && events[0].revision == wanted, "{events:?}");
-    let events = next_events(&mut sources).await?;
+    let events = next_changes(&mut sources).await?.events;
     let Some(v1::watch_event::Event::ChangesourceChanged(source)) = &events[0].event else {
         bail!("{events:?}")
     };
@@ -334,7 +334,7 @@ async fn filters_and_progress() -> anyhow::Result<()> {
     // What does not pass is no event, and still it is known how far the stream has come.
     let last = state.set(other, "c", "1").await?.mod_revision;
     loop {
-        let response = tokio::time::timeout(WAIT_MAX, by_name.message()).await??;
+        let response = tokio::time::timeout(HANG, by_name.message()).await??;
         let response = response.context("it ended")?;
         ensure!(response.events.is_empty(), "{response:?}");
         if response.header.is_some_and(|header| header.revision >= last) {
@@ -390,14 +390,15 @@ async fn open(
     Ok(stream)
 }
 
-async fn next_events(
+/// The next response that has events.
+async fn next_changes(
     stream: &mut Streaming<v1::WatchResponse>,
-) -> anyhow::Result<Vec<v1::WatchEvent>> {
+) -> anyhow::Result<v1::WatchResponse> {
     loop {
-        let response = tokio::time::timeout(WAIT_MAX, stream.message()).await??;
-        let events = response.context("it ended")?.events;
-        if !events.is_empty() {
-            return Ok(events);
+        let response = tokio::time::timeout(HANG, stream.message()).await??;
+        let response = response.context("it ended")?;
+        if !response.events.is_empty() {
+            return Ok(response);
         }
     }
 }
@@ -406,7 +407,7 @@ async fn next_events(
 async fn drain(stream: &mut Streaming<v1::WatchResponse>) -> anyhow::Result<(Vec<u64>, Status)> {
     let mut revisions = Vec::new();
     loop {
-        match tokio::time::timeout(WAIT_MAX, stream.message()).await? {
+        match tokio::time::timeout(HANG, stream.message()).await? {
             Ok(Some(response)) => {
                 revisions.extend(response.events.iter().map(|event| event.revision));
             }

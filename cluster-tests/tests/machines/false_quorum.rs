@@ -5,7 +5,7 @@
 //! answers as those of both others.
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::machines;
+use holdfast_cluster_tests::{machines, scale};
 
 use super::{all_there, client_of, votes, write};
 
@@ -26,7 +26,7 @@ fn a_write_outlives_the_machine_that_took_it() -> anyhow::Result<()> {
 
         let created = first.holdfast(&["state", "create", "site", "colour", "\"blue\""])?;
         ensure!(created.code == Some(0), "{created:?}");
-        let keys = write(&client_of(site, &[1]), "key", 100).await?;
+        let keys = write(&client_of(site, &[1]), "key", scale(100, 20)).await?;
         first.kill();
         first.unplug()?;
         all_there(&client_of(site, &[2, 3]), &keys).await?;

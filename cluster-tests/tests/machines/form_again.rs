@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use holdfast_cluster_tests::machines;
 
-use super::{SETTLE_MAX, client_of, leader, peer_addr, start, turned_away};
+use super::{client_of, leader, peer_addr, start, turned_away};
 
 #[test]
 fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()> {
@@ -13,6 +13,8 @@ fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()
         let created = first.holdfast(&["state", "create", "site", "once", "1"])?;
         ensure!(created.code == Some(0), "{created:?}");
         first.kill();
+        // Only a leader calls the address of a member that is down.
+        leader(site).await?;
         let (mounted, away) = (first.data_dir(), first.data_dir().with_extension("away"));
         std::fs::rename(&mounted, &away)?;
 
@@ -29,7 +31,7 @@ fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()
         std::fs::remove_dir_all(&mounted)?;
         std::fs::rename(&away, &mounted)?;
         first.serve(&unit)?;
-        let client = client_of(site, &[1]).with_timeout(SETTLE_MAX);
+        let client = client_of(site, &[1]);
         let object = client.state().find_object_id("site", "cli").await?;
         ensure!(object.is_some(), "its data is gone");
         let members = leader(site).await?.1.members.len();

@@ -1,10 +1,9 @@
 //! A machine that goes without a word: its connections end long after its node was succeeded.
 
 use anyhow::ensure;
-use holdfast_cluster_tests::machines;
-use holdfast_cluster_tests::wait_for;
+use holdfast_cluster_tests::{HANG, machines, millis, scale, wait_for};
 
-use super::{SETTLE_MAX, all_there, client_of, leader, peer_addr, start, voters, write};
+use super::{all_there, client_of, leader, peer_addr, start, voters, write};
 
 // N9
 #[test]
@@ -23,13 +22,15 @@ fn the_next_leader_stays_when_connections_of_the_last_one_end() -> anyhow::Resul
         let numbers: Vec<u8> = others().map(machines::Machine::number).collect();
         let list = format!("ss -Hnt state established dst {}", lost.address());
         for machine in others() {
-            wait_for("its connections have ended", SETTLE_MAX, async || {
+            wait_for("its connections have ended", HANG, async || {
+                // Each look starts several processes.
+                tokio::time::sleep(millis(100)).await;
                 machine.shell(&list).ok()?.text.trim().is_empty().then_some(())
             })
             .await?;
         }
         let client = client_of(site, &numbers);
-        let keys = write(&client, "after", 200).await?;
+        let keys = write(&client, "after", scale(200, 20)).await?;
         all_there(&client, &keys).await?;
         // A busy machine may hold an election of its own; nobody is to think that this leader has gone.
         for machine in others() {

@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, LockOptions, WatchOptions};
 use holdfast_cluster_tests::machines::{self, Site};
-use holdfast_cluster_tests::{bound, millis, report, wait_for};
+use holdfast_cluster_tests::{HANG, bound, millis, report, scale, wait_for};
 use tokio::sync::oneshot;
 
 use super::load::Load;
-use super::{SETTLE_MAX, begin, leader, votes};
+use super::{begin, leader, votes};
+use crate::status::verdict;
 
 #[test]
 fn programs_notice_nothing_of_maintenance() -> anyhow::Result<()> {
@@ -23,11 +24,13 @@ fn programs_notice_nothing_of_maintenance() -> anyhow::Result<()> {
         let client = site.client_with(|config| config.namespace = "watched".to_owned());
         let watching = tokio::spawn(watch_own_writes(client, stopped));
         let locks = site.client().locks();
-        let held = locks.hold("job", &LockOptions::default()).await?;
+        let options =
+            LockOptions { ttl: bound(LockOptions::default().ttl), ..LockOptions::default() };
+        let held = locks.hold("job", &options).await?;
         let next = site.client().locks();
-        let next = tokio::spawn(async move { next.hold("job", &LockOptions::default()).await });
+        let next = tokio::spawn(async move { next.hold("job", &options).await });
         let waiter = async || locks.get("job").await.ok()??.waiting.pop();
-        let waiter = wait_for("the next one waits", SETTLE_MAX, waiter).await?;
+        let waiter = wait_for("the next one waits", HANG, waiter).await?;
 
         maintain(site, &load).await?;
 
@@ -38,7 +41,10 @@ fn programs_notice_nothing_of_maintenance() -> anyhow::Result<()> {
         let watched = watching.await??;
         let (written, longest) = load.end().await?;
         report(
-            "backup, 2 nodes added, 2 removed, 5 moves of the lead, a wiped disk and a roll, under 64 writers",
+            &format!(
+                "backup, 2 nodes added, 2 removed, 5 moves of the lead, a wiped disk and a roll, under {} writers",
+                Load::writers()
+            ),
             format!(
                 "{written} writes, 0 failed, 0 lost, the slowest {longest:.2?}; a lock and a place in its queue \
                  kept, {watched} changes watched in order"
@@ -54,7 +60,8 @@ async fn maintain(site: &Site, load: &Load) -> anyhow::Result<()> {
     let try_run =
         |words: &[&str]| site.machine(3).holdfast(&[words, &["--endpoints", &endpoints]].concat());
     let run = async |words: &[&str]| {
-        let ended = try_run(words)?;
+        // A leader refuses a change of the members while starved voters have been silent for two seconds.
+        let ended = verdict(|| try_run(words), |ended| !ended.stderr.contains("quorum-at-risk"))?;
         ensure!(ended.code == Some(0), "{words:?}: {ended:?}");
         load.go_on().await.map(|()| ended.stdout)
     };
@@ -86,7 +93,7 @@ async fn maintain(site: &Site, load: &Load) -> anyhow::Result<()> {
         ensure!(machine.stop().await?.success());
         machine.serve(&[])?;
         let is_healthy = async || try_run(&["status"]).ok().filter(|ended| ended.code == Some(0));
-        wait_for("the cluster is healthy", SETTLE_MAX, is_healthy).await?;
+        wait_for("the cluster is healthy", HANG, is_healthy).await?;
         load.go_on().await?;
     }
     Ok(())
@@ -96,10 +103,10 @@ async fn maintain(site: &Site, load: &Load) -> anyhow::Result<()> {
 async fn watch_own_writes(client: Client, mut stop: oneshot::Receiver<()>) -> anyhow::Result<u64> {
     let object = client.state().get_object_id("watched", "Test").await?;
     let (mut watch, mut count) = (client.watch(WatchOptions::default()).await?, 0);
-    while tokio::time::timeout(millis(10), &mut stop).await.is_err() {
+    while tokio::time::timeout(millis(scale(10, 50)), &mut stop).await.is_err() {
         count += 1;
         let written = client.state().set(object, "count", count.to_string()).await?;
-        let change = tokio::time::timeout(SETTLE_MAX, watch.next()).await??;
+        let change = tokio::time::timeout(HANG, watch.next()).await??;
         ensure!(change.revision == written.mod_revision, "{change:?} for {written:?}");
     }
     Ok(count)

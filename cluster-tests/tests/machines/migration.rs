@@ -1,6 +1,7 @@
-//! A directory of commit ea948bb, with work in progress, opens whole after a kill at any step of its migration. // N7
+//! A directory of each release, with work in progress, opens whole, also after a kill at any step of its
+//! migration. // N7
 //!
-//! `cluster-tests/data/ea948bb-busy.tar.gz` was recorded as `old_data.rs` describes.
+//! `cluster-tests/data/*-busy.tar.gz` were recorded as `old_data.rs` describes.
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
@@ -9,13 +10,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::Store as _;
-use holdfast_cluster_tests::machines::{self, released};
-use holdfast_cluster_tests::{holdfast, report, scale};
+use holdfast_cluster_tests::{HANG, holdfast, report, scale, skip};
 use holdfast_proto::v1;
 use holdfast_proto::v1::upload_request::Staged;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::old_data::{Node, lines, tar};
+use super::old_data::{Node, lines, tar, to_record};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The system calls that end a step.
@@ -27,15 +27,13 @@ type Open = [u64; 4];
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migration_survives_a_kill_at_each_step() -> anyhow::Result<()> {
     if !Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success()) {
-        return machines::skip("strace is missing, or not allowed");
+        return skip("strace is missing, or not allowed");
     }
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/data/ea948bb-busy.tar.gz");
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some()
-        && let Ok(program) = released()
-    {
-        record(&program, archive).await?;
+    if let Some(program) = to_record("ea948bb", Path::new(archive))? {
+        record(&program, archive, async |_| Ok(())).await?;
     }
-    for (kills, steps) in (1..).step_by(scale(1, 10)).enumerate() {
+    for (kills, steps) in (1..).step_by(scale(1, 17)).enumerate() {
         let dir = tempfile::tempdir()?;
         tar(&["-xzf", archive, "-C", &dir.path().to_string_lossy()])?;
         let had_started = kill_after(steps, &dir.path().join("data"))?;
@@ -52,12 +50,24 @@ async fn a_migration_survives_a_kill_at_each_step() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_the_second_release_opens_whole() -> anyhow::Result<()> {
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/data/1cde42b-busy.tar.gz");
+    if let Some(program) = to_record("1cde42b", Path::new(archive))? {
+        record(&program, archive, hold_lock).await?;
+    }
+    let dir = tempfile::tempdir()?;
+    tar(&["-xzf", archive, "-C", &dir.path().to_string_lossy()])?;
+    check(dir.path()).await
+}
+
 /// Starts a node, slowed down, and kills it after so many steps; returns whether it served before.
 fn kill_after(steps: usize, data: &Path) -> anyhow::Result<bool> {
     let mut strace = Command::new("strace");
     strace.args([
         "-f",
         "-qq",
+        "--seccomp-bpf",
         &format!("--trace={STEPS}"),
         &format!("--inject={STEPS}:delay_enter=2000"),
     ]);
@@ -103,15 +113,21 @@ async fn check(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn record(program: &Path, archive: &str) -> anyhow::Result<()> {
+/// `more` adds what only this release can store.
+async fn record(
+    program: &Path,
+    archive: &str,
+    more: impl AsyncFn(&Node) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut node = Node::start(program, dir.path(), "--form").await?;
     // The first part is in the stored state, and the second in the log.
     node.fill().await?;
     node.process.signal(Signal::TERM)?;
-    node.process.wait_end(super::SETTLE_MAX)?;
+    node.process.wait_end(HANG)?;
     let mut node = Node::start(program, dir.path(), "--form").await?;
     let open = begin_work(&node).await?;
+    more(&node).await?;
     std::fs::write(
         dir.path().join("expected.json"),
         serde_json::to_vec(&(node.contents().await?, open))?,
@@ -146,4 +162,19 @@ async fn begin_work(node: &Node) -> anyhow::Result<Open> {
     let mut answers = raw.objects.upload(futures::stream::iter([request])).await?.into_inner();
     while answers.message().await?.is_some() {}
     Ok([owner, waiter, upload_id, id])
+}
+
+/// One lease holds a lock, and another one waits for it.
+async fn hold_lock(node: &Node) -> anyhow::Result<()> {
+    let mut raw = node.raw().await?;
+    for _ in 0..2 {
+        let context = raw.context();
+        let open = v1::OpenLockLeaseRequest { context, ttl_ms: DAY_MS, ..Default::default() };
+        let lease_id = raw.locks.open_lock_lease(open).await?.into_inner().lease_id;
+        let (context, name) = (raw.context(), "nightly".to_owned());
+        raw.locks
+            .acquire(v1::AcquireRequest { context, name, lease_id, ..Default::default() })
+            .await?;
+    }
+    Ok(())
 }

@@ -24,17 +24,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{Client, Member, NodeStatus, Role};
 use holdfast_cluster_tests::machines::{Machine, Site};
-use holdfast_cluster_tests::wait_for;
+use holdfast_cluster_tests::{HANG, as_flags, is_timed, wait_for, without_elections};
 
-/// How long a cluster may take to come up, and to settle after a fault. Far above what it takes: it
-/// ends a test that hangs.
-const SETTLE_MAX: Duration = Duration::from_secs(30);
-/// How long a write is tried that must not be acknowledged: many elections.
-const REFUSED_FOR: Duration = Duration::from_secs(3);
+/// How long a write is tried that must not be acknowledged: longer than the slowest election.
+const REFUSED_FOR: Duration = Duration::from_secs(5);
 /// How often nodes are asked whether they lead.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A refusal comes at once, or when others were asked; far above what it takes.
-const TURNED_AWAY_MAX: Duration = Duration::from_secs(15);
 /// The name and class of the object that tests write to.
 const OBJECT: (&str, &str) = ("machines", "Test");
 
@@ -62,9 +57,19 @@ fn peer_addr(machine: &Machine) -> Vec<String> {
     vec!["--peer-addr".to_owned(), machine.peer_endpoint()]
 }
 
+/// As [`peer_addr`], with the flags of a node that starts no election.
+fn steady(machine: &Machine) -> Vec<String> {
+    [peer_addr(machine), as_flags(without_elections())].concat()
+}
+
+/// Waits until the node of a machine says how it is. A single look gives it only a second.
+async fn status_of(machine: &Machine) -> anyhow::Result<NodeStatus> {
+    wait_for(&format!("{machine} answers"), HANG, async || machine.status().await.ok()).await
+}
+
 /// Waits until so many nodes vote, as the leader sees it.
 async fn votes(site: &Site, count: usize) -> anyhow::Result<()> {
-    wait_for(&format!("{count} nodes vote"), SETTLE_MAX, async || {
+    wait_for(&format!("{count} nodes vote"), HANG, async || {
         let (_, status) = leads(site).await?;
         (voters(&status).len() == count).then_some(())
     })
@@ -73,7 +78,7 @@ async fn votes(site: &Site, count: usize) -> anyhow::Result<()> {
 
 /// Waits until a machine leads, and returns it with what it says.
 async fn leader(site: &Site) -> anyhow::Result<(&Machine, NodeStatus)> {
-    wait_for("there is a leader", SETTLE_MAX, async || leads(site).await).await
+    wait_for("there is a leader", HANG, async || leads(site).await).await
 }
 
 /// The machine that leads now, by its own word; of two the one with the higher term.
@@ -87,6 +92,10 @@ async fn leads(site: &Site) -> Option<(&Machine, NodeStatus)> {
 
 /// What the nodes that answer say about themselves.
 async fn answers(site: &Site) -> Vec<(&Machine, NodeStatus)> {
+    if !is_timed() {
+        // Each look opens a connection to every machine, which is costly without optimisation.
+        tokio::time::sleep(4 * LOOK_EVERY).await;
+    }
     let ask = async |machine| Some((machine, Machine::status(machine).await.ok()?));
     let answers = futures::future::join_all(site.machines().iter().map(ask)).await;
     answers.into_iter().flatten().collect()
@@ -129,7 +138,7 @@ async fn is_known(site: &Site, machine: &Machine) -> anyhow::Result<()> {
             && member.peer_endpoint == machine.peer_endpoint()
             && member.node_id == u64::from(machine.number())
     };
-    wait_for(&format!("the cluster knows where {machine} is"), SETTLE_MAX, async || {
+    wait_for(&format!("the cluster knows where {machine} is"), HANG, async || {
         leads(site).await?.1.members.iter().any(is_it).then_some(())
     })
     .await
@@ -138,10 +147,7 @@ async fn is_known(site: &Site, machine: &Machine) -> anyhow::Result<()> {
 /// A client of these machines only, whatever it learns of others.
 fn client_of(site: &Site, numbers: &[u8]) -> Client {
     let endpoints = numbers.iter().map(|number| site.machine(*number).endpoint()).collect();
-    site.client_with(|config| {
-        config.endpoints = endpoints;
-        config.call_timeout = SETTLE_MAX;
-    })
+    site.client_with(|config| config.endpoints = endpoints)
 }
 
 /// Writes so many values, one after the other, and returns their keys: all are acknowledged.
@@ -184,7 +190,7 @@ async fn all_there(client: &Client, keys: &[String]) -> anyhow::Result<()> {
 /// names these things, with another exit code than 0.
 async fn turned_away(machine: &Machine, args: &[&str], names: &[&str]) -> anyhow::Result<String> {
     machine.serve(args)?;
-    let ended = machine.ends(TURNED_AWAY_MAX).await;
+    let ended = machine.ends(HANG).await;
     let said = machine.said()?;
     let status = ended.with_context(|| format!("it was not turned away: {said}"))?;
     ensure!(status.code().is_some_and(|code| code != 0), "{status}: {said}");

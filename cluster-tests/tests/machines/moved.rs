@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use holdfast_cluster_tests::machines::{self, Machine, address};
-use holdfast_cluster_tests::{bound, report, wait_for};
+use holdfast_cluster_tests::{HANG, bound, report, wait_for};
 
-use super::{SETTLE_MAX, all_there, client_of, is_known, leader, peer_addr, start, write};
+use super::{all_there, client_of, is_known, leader, peer_addr, start, status_of, steady, write};
 
 /// Addresses that no machine had before end in 10 more.
 const MOVED_BY: u8 = 10;
@@ -14,7 +14,7 @@ const MOVED_BY: u8 = 10;
 #[test]
 fn a_node_at_a_new_address_is_in_use_at_once() -> anyhow::Result<()> {
     machines::test(3, async |site| {
-        start(site, peer_addr).await?;
+        start(site, steady).await?;
         let (lead, before) = leader(site).await?;
         let is_follower = |machine: &&Machine| machine.number() != lead.number();
         let moved = site.machines().iter().rfind(is_follower).expect("two others");
@@ -24,8 +24,8 @@ fn a_node_at_a_new_address_is_in_use_at_once() -> anyhow::Result<()> {
         site.readdress(moved.number(), address(moved.number() + MOVED_BY))?;
 
         let started = Instant::now();
-        moved.serve(&["--peer-addr", &moved.peer_endpoint()])?;
-        wait_for("it has all and is ready", SETTLE_MAX, async || {
+        moved.serve(&steady(moved).iter().map(String::as_str).collect::<Vec<_>>())?;
+        wait_for("it has all and is ready", HANG, async || {
             let (now, all) = (moved.status().await.ok()?, lead.status().await.ok()?);
             (now.ready && now.header.revision == all.header.revision).then_some(())
         })
@@ -33,7 +33,7 @@ fn a_node_at_a_new_address_is_in_use_at_once() -> anyhow::Result<()> {
         let took = started.elapsed();
         report("a node at a new address: start to ready", format!("{} ms", took.as_millis()));
         ensure!(took < bound(Duration::from_secs(1)), "{took:?}");
-        let after = lead.status().await?;
+        let after = status_of(lead).await?;
         ensure!(after.header.term == before.header.term, "the lead moved");
 
         // It counts: with it alone the leader has a majority.

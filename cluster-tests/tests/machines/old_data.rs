@@ -1,14 +1,8 @@
 //! A data directory written by the first released program (commit ea948bb) opens, whole.
 //!
 //! `cluster-tests/data/ea948bb.tar.gz` is such a directory, as a killed node left it, and
-//! `ea948bb.txt` what it holds. This test made both, with the released program:
-//!
-//! ```sh
-//! UPDATE_GOLDENFILES=1 HOLDFAST_RELEASED=/path/to/holdfast \
-//!     cargo nextest run --release -p holdfast-cluster-tests old_data::
-//! ```
-//!
-//! They are frozen: another release gets files of its own.
+//! `ea948bb.txt` what it holds. They are frozen, and each release gets its own files.
+//! With `UPDATE_GOLDENFILES=1`, a test records a missing archive with the released program.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -20,12 +14,10 @@ use anyhow::{Context as _, ensure};
 use futures::TryStreamExt as _;
 use holdfast_client::persistence::{ClusterStore, Filter, Object, Store as _};
 use holdfast_client::{Client, ClientConfig, Row};
-use holdfast_cluster_tests::machines::released;
-use holdfast_cluster_tests::{NodeProcess, holdfast, ports, wait_for};
+use holdfast_cluster_tests::{HANG, NodeProcess, holdfast, ports, released, wait_for};
 use holdfast_proto::v1;
 use tonic::transport::Channel;
 
-use super::SETTLE_MAX;
 use crate::raw::Raw;
 
 /// Where the node says that it is. Nobody listens there, so that clients stay where they are.
@@ -41,9 +33,7 @@ const OBJECT: (&str, &str) = ("scheduler-1", "Scheduler");
 async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data");
     let (archive, contents) = (data.join("ea948bb.tar.gz"), data.join("ea948bb.txt"));
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some()
-        && let Ok(program) = released()
-    {
+    if let Some(program) = to_record("ea948bb", &archive)? {
         record(&program, &archive, &contents).await?;
     }
     let dir = tempfile::tempdir()?;
@@ -95,6 +85,12 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
+/// The released program, if its archive is to be recorded. An archive that exists is never replaced.
+pub(super) fn to_record(commit: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();
+    is_wanted.then(|| released(commit).map_err(anyhow::Error::msg)).transpose()
+}
+
 /// Fills a directory with the released program, and writes down what is in it.
 async fn record(program: &Path, archive: &Path, contents: &Path) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -137,13 +133,17 @@ impl Node {
             let status = cluster.status(&node.endpoint).await.ok()?;
             status.ready.then_some(())
         };
-        let ready = wait_for("the node is ready", SETTLE_MAX, is_ready).await;
+        let ready = wait_for("the node is ready", HANG, is_ready).await;
         ready.with_context(|| node.process.tail(20))?;
         Ok(node)
     }
 
     pub(super) fn client(&self) -> Client {
-        Client::connect(ClientConfig::new([self.endpoint.clone()]))
+        Client::connect(self.config())
+    }
+
+    fn config(&self) -> ClientConfig {
+        ClientConfig { call_timeout: HANG, ..ClientConfig::new([&self.endpoint]) }
     }
 
     pub(super) async fn raw(&self) -> anyhow::Result<Raw> {
@@ -208,7 +208,7 @@ impl Node {
     }
 
     pub(super) fn store(&self) -> ClusterStore {
-        ClusterStore::new(ClientConfig::new([self.endpoint.clone()]))
+        ClusterStore::new(self.config())
     }
 
     /// Everything that it holds, a line each.
@@ -238,6 +238,16 @@ impl Node {
             let owner = source.claimant.map(|owner| (owner.master_name, owner.token));
             let (id, name, group) = (source.id, source.name, source.group);
             writeln!(text, "change source {id}: {name}, owner {owner:?}, group {group:?}")?;
+        }
+        // ea948bb has no locks, and records its contents with this function too.
+        let locks = match client.locks().list().await {
+            Err(error) if error.reason() == Some("UNIMPLEMENTED") => Vec::new(),
+            locks => locks?,
+        };
+        for lock in locks {
+            let holders: Vec<_> =
+                lock.holders.iter().map(|it| (it.lease, it.grant.token)).collect();
+            writeln!(text, "lock {}: holders {holders:?}, waiting {:?}", lock.name, lock.waiting)?;
         }
         let variables = client.stm().dump().await?.variables;
         for variable in variables {

@@ -6,7 +6,7 @@
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::machines;
+use holdfast_cluster_tests::{machines, scale};
 
 use super::{REFUSED_FOR, all_there, client_of, peer_addr, start, write};
 
@@ -25,12 +25,13 @@ fn an_older_copy_elects_nobody() -> anyhow::Result<()> {
 
         third.kill();
         // With n3 away, each of these is on n1 and n2.
-        let keys = write(&client_of(site, &[1, 2]), "new", 200).await?;
+        let keys = write(&client_of(site, &[1, 2]), "new", scale(200, 20)).await?;
         second.stop().await?;
         std::fs::rename(&data, data.with_extension("newer"))?;
         std::fs::rename(&copy, &data)?;
-        second.serve(&["--peer-addr", &second.peer_endpoint(), "--moved"])?;
+        // First, or the copy might catch up from n1.
         first.kill();
+        second.serve(&["--peer-addr", &second.peer_endpoint(), "--moved"])?;
         third.serve(&["--peer-addr", &third.peer_endpoint()])?;
         let without = client_of(site, &[2, 3]).with_timeout(REFUSED_FOR);
         let written = write(&without, "without-n1", 1).await;

@@ -2,10 +2,10 @@
 
 use anyhow::{bail, ensure};
 use holdfast_cluster_tests::machines::{self, Site};
-use holdfast_cluster_tests::wait_for;
+use holdfast_cluster_tests::{HANG, scale, wait_for};
 
 use super::three_machines::{ADMIN, blocks_of, install, join_others, run, says};
-use super::{SETTLE_MAX, all_there, client_of, leader, start, write};
+use super::{all_there, client_of, leader, start, write};
 
 const PAGE: &str = "backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
@@ -56,7 +56,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         let others = || site.machines().iter().filter(|other| other.number() != survivor.number());
         // Otherwise the others could acknowledge a write before the survivor has it on disk.
         others().take(1).for_each(|machine| machine.kill());
-        let keys = write(&site.client(), "before", 50).await?;
+        let keys = write(&site.client(), "before", scale(50, 10)).await?;
         site.machines().iter().for_each(|machine| machine.kill());
         let (new, old) = (survivor.data_dir(), survivor.data_dir().with_extension("old"));
         std::fs::rename(&new, &old)?;
@@ -73,7 +73,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         survivor.serve(&[])?;
         for machine in others() {
             let ends = async || machine.check().is_err().then_some(());
-            wait_for("the old node ends", SETTLE_MAX, ends).await?;
+            wait_for("the old node ends", HANG, ends).await?;
             ensure!(machine.said()?.contains("error[replaced]"), "{}", machine.said()?);
             machine.kill();
         }

@@ -2,12 +2,12 @@
 
 use holdfast_cluster_tests::machines;
 
-use super::{client_of, peer_addr, start, turned_away, write};
+use super::{client_of, start, steady, turned_away, write};
 
 #[test]
 fn a_node_that_was_removed_while_it_was_down_ends() -> anyhow::Result<()> {
     machines::test(3, async |site| {
-        start(site, peer_addr).await?;
+        start(site, steady).await?;
         let removed = site.machine(3);
         removed.kill();
         let client = client_of(site, &[1, 2]);

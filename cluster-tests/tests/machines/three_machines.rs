@@ -7,9 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
-use holdfast_cluster_tests::{report, wait_for};
-
-use super::SETTLE_MAX;
+use holdfast_cluster_tests::{HANG, report, wait_for};
 
 /// Where the machines of the page are.
 const fn address(number: u8) -> Ipv4Addr {
@@ -182,7 +180,7 @@ async fn healthy(machine: &Machine, check: &str) -> anyhow::Result<()> {
 pub(super) async fn says(machine: &Machine, command: &str, text: &str) -> anyhow::Result<()> {
     let mut last = String::new();
     let what = format!("{command} says {text}");
-    let ready = wait_for(&what, SETTLE_MAX, || {
+    let ready = wait_for(&what, HANG, || {
         let said = machine.shell(command);
         last = said.as_ref().map_or_else(ToString::to_string, |said| said.text.clone());
         std::future::ready(last.contains(text).then_some(()))

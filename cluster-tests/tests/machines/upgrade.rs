@@ -1,39 +1,40 @@
-//! From the released program to this one, node by node, and back as long as that is possible.
+//! From each released program to this one, node by node, and back as long as that is possible.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, ClientConfig, Credential};
-use holdfast_cluster_tests::machines::{self, Machine, Site, released};
-use holdfast_cluster_tests::{holdfast, http, report, scale, wait_for};
+use holdfast_cluster_tests::machines::{self, Machine, Site};
+use holdfast_cluster_tests::{HANG, holdfast, http, released, report, scale, skip, wait_for};
 
 use super::load::Load;
 use super::{
-    REFUSED_FOR, SETTLE_MAX, all_there, client_of, leader, one_leader_a_term, peer_addr, start,
-    voters, votes, write,
+    OBJECT, REFUSED_FOR, all_there, client_of, leader, one_leader_a_term, peer_addr, start,
+    status_of, voters, votes, write,
 };
 
-/// Where the released program says that it is for other nodes, if nobody tells it.
+/// Where ea948bb says that it is for other nodes, if nobody tells it.
 const LOOPBACK: &str = "127.0.0.1:7481";
 
 // N7
 #[test]
-fn nodes_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    let old = match released() {
+fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    let old = match released("ea948bb") {
         Ok(old) => old,
-        Err(why) => return machines::skip(&why),
+        Err(why) => return skip(&why),
     };
     machines::test(3, async |site| {
         let new = holdfast()?;
         site.machines().iter().for_each(|machine| machine.install(&old));
         start(site, peer_addr).await?;
-        let load = Load::start(site).await?;
+        let (load, state) = (Load::start(site).await?, site.client().state());
+        let object = state.get_object_id(OBJECT.0, OBJECT.1).await?;
         for number in 1..=3 {
             replace(site, number, &new).await.with_context(|| format!("machine {number}"))?;
             load.go_on().await?;
             // Older nodes could not read such an entry, so it waits for the last of them.
-            let (client, object) = (client_of(site, &[number]), load.object);
+            let client = client_of(site, &[number]);
             if number < 3 {
                 let added = client.state().add(object, "sum", 1).await;
                 let refused = added.expect_err("an entry that older nodes cannot read");
@@ -47,19 +48,22 @@ fn nodes_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 );
             }
         }
-        let adds = async || load.state.add(load.object, "sum", 1).await.ok();
-        wait_for("all nodes know the newest calls", SETTLE_MAX, adds).await?;
+        let adds = async || state.add(object, "sum", 1).await.ok();
+        wait_for("all nodes know the newest calls", HANG, adds).await?;
         let (written, _) = load.end().await?;
-        report("upgrade of three nodes under 64 writers", format!("{written} writes, 0 failed"));
+        report(
+            &format!("upgrade from ea948bb under {} writers", Load::writers()),
+            format!("{written} writes, 0 failed"),
+        );
 
         // There is no way back: the old program says it, and harms nobody.
-        let keys = write(&client_of(site, &[1, 2, 3]), "upgraded", 100).await?;
+        let keys = write(&client_of(site, &[1, 2, 3]), "upgraded", scale(100, 20)).await?;
         let third = site.machine(3);
         third.stop().await?;
         third.install(&old);
         third.serve(&["--peer-addr", &third.peer_endpoint()])?;
         let ends = async || third.check().is_err().then_some(());
-        wait_for("the old program ends", SETTLE_MAX, ends).await?;
+        wait_for("the old program ends", HANG, ends).await?;
         let said = third.said()?;
         ensure!(said.contains("error[newer-format]"), "{said}");
         // The directory is as it was: the new program goes on with it, and it counts.
@@ -73,11 +77,43 @@ fn nodes_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     })
 }
 
+// N7
+#[test]
+fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    let old = match released("1cde42b") {
+        Ok(old) => old,
+        Err(why) => return skip(&why),
+    };
+    machines::test(3, async |site| {
+        site.machines().iter().for_each(|machine| machine.install(&old));
+        start(site, peer_addr).await?;
+        let keys = write(&client_of(site, &[1, 2, 3]), "old", 20).await?;
+        let load = Load::start(site).await?;
+        for number in 1..=3 {
+            replace(site, number, &holdfast()?)
+                .await
+                .with_context(|| format!("machine {number}"))?;
+            load.go_on().await?;
+            for machine in site.machines() {
+                let version = status_of(machine).await?.version;
+                let is_new = version == env!("CARGO_PKG_VERSION");
+                ensure!(is_new == (machine.number() <= number), "{machine} runs {version}");
+            }
+        }
+        let (written, _) = load.end().await?;
+        report(
+            &format!("upgrade from 1cde42b under {} writers", Load::writers()),
+            format!("{written} writes, 0 failed"),
+        );
+        secure(site, &keys).await
+    })
+}
+
 #[test]
 fn a_false_quorum_of_the_released_program_is_mended() -> anyhow::Result<()> {
-    let old = match released() {
+    let old = match released("ea948bb") {
         Ok(old) => old,
-        Err(why) => return machines::skip(&why),
+        Err(why) => return skip(&why),
     };
     let all = [[1, 2, 3], [2, 1, 3], [2, 3, 1], [1, 3, 2], [3, 1, 2], [3, 2, 1]];
     let told = AtomicBool::new(true);
@@ -95,9 +131,9 @@ fn a_false_quorum_of_the_released_program_is_mended() -> anyhow::Result<()> {
 
 #[test]
 fn the_empty_nodes_of_a_false_quorum_elect_nobody() -> anyhow::Result<()> {
-    let old = match released() {
+    let old = match released("ea948bb") {
         Ok(old) => old,
-        Err(why) => return machines::skip(&why),
+        Err(why) => return skip(&why),
     };
     machines::test(3, async |site| {
         let keys = false_quorum(site, &old).await?;
@@ -120,7 +156,7 @@ fn the_empty_nodes_of_a_false_quorum_elect_nobody() -> anyhow::Result<()> {
 async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
     let (second, endpoint) = (site.machine(2), site.machine(2).endpoint());
     let is_ready = async || second.status().await.ok()?.ready.then_some(());
-    wait_for("it is ready", SETTLE_MAX, is_ready).await?;
+    wait_for("it is ready", HANG, is_ready).await?;
     let metrics = http::get(&endpoint, "/metrics").await?.body;
     ensure!(metrics.contains("holdfast_insecure_network 1"), "{metrics}");
     let file = second.data_dir().with_extension("credential");
@@ -129,16 +165,17 @@ async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
     ensure!(ended.code == Some(0), "{ended:?}");
     ensure!(all_there(&client_of(site, &[2]), keys).await.is_err(), "plain text is served");
     let credential = Some(Credential::read(&file)?);
-    all_there(&Client::connect_with(ClientConfig::new([&endpoint]), credential), keys).await
+    let config = ClientConfig { call_timeout: HANG, ..ClientConfig::new([&endpoint]) };
+    all_there(&Client::connect_with(config, credential), keys).await
 }
 
 /// Three nodes started in the most natural way, with data on the first one only.
 async fn false_quorum(site: &Site, old: &Path) -> anyhow::Result<Vec<String>> {
     site.machines().iter().for_each(|machine| machine.install(old));
     start(site, |_| Vec::new()).await?;
-    let keys = write(&client_of(site, &[1]), "only-on-n1", 200).await?;
+    let keys = write(&client_of(site, &[1]), "only-on-n1", scale(200, 20)).await?;
     for number in [2, 3] {
-        let applied = site.machine(number).status().await?.applied_index;
+        let applied = status_of(site.machine(number)).await?.applied_index;
         ensure!(applied == 0, "machine {number} has data: this is no false quorum");
     }
     Ok(keys)
@@ -181,7 +218,7 @@ async fn replace(site: &Site, number: u8, program: &Path) -> anyhow::Result<()> 
     ensure!(status.code() == Some(0), "it ended with {status}");
     machine.install(program);
     machine.serve(&["--peer-addr", &machine.peer_endpoint()])?;
-    wait_for("it is ready", SETTLE_MAX, async || machine.status().await.ok()?.ready.then_some(()))
+    wait_for("it is ready", HANG, async || machine.status().await.ok()?.ready.then_some(()))
         .await?;
     has_everything(site).await
 }
@@ -189,7 +226,7 @@ async fn replace(site: &Site, number: u8, program: &Path) -> anyhow::Result<()> 
 /// Waits until every voter has what the leader had at this moment.
 async fn has_everything(site: &Site) -> anyhow::Result<()> {
     let last = leader(site).await?.1.last_log_index;
-    wait_for("every voter has everything", SETTLE_MAX, async || {
+    wait_for("every voter has everything", HANG, async || {
         let (_, status) = leader(site).await.ok()?;
         voters(&status).iter().all(|voter| voter.matched_index >= last).then_some(())
     })

@@ -4,19 +4,19 @@
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
 use holdfast_cluster_tests::machines::{self, Machine, PEER_PORT, Site, address};
-use holdfast_cluster_tests::wait_for;
+use holdfast_cluster_tests::{HANG, wait_for};
 
 use super::{
-    REFUSED_FOR, SETTLE_MAX, all_there, begin, client_of, is_known, leader, one_leader_a_term,
-    peer_addr, start, try_write, turned_away, voters, votes, write,
+    REFUSED_FOR, all_there, begin, client_of, is_known, leader, one_leader_a_term, peer_addr,
+    start, steady, try_write, turned_away, voters, votes, write,
 };
 
 #[test]
 fn a_newcomer_at_the_address_of_a_member_is_refused() -> anyhow::Result<()> {
     machines::test(3, async |site| {
         let [first, second, third] = site.machines() else { unreachable!("three were made") };
-        begin(site, first, &peer_addr(first)).await?;
-        begin(site, second, &peer_addr(second)).await?;
+        begin(site, first, &steady(first)).await?;
+        begin(site, second, &steady(second)).await?;
         votes(site, 2).await?;
 
         let (own, taken) = (third.peer_endpoint(), second.peer_endpoint());
@@ -24,7 +24,7 @@ fn a_newcomer_at_the_address_of_a_member_is_refused() -> anyhow::Result<()> {
         turned_away(third, &join, &["n2", &taken]).await?;
         ensure!(voters(&leader(site).await?.1).len() == 2, "it votes");
         // The second try, with the right address.
-        begin(site, third, &peer_addr(third)).await?;
+        begin(site, third, &steady(third)).await?;
         votes(site, 3).await
     })
 }
@@ -33,13 +33,13 @@ fn a_newcomer_at_the_address_of_a_member_is_refused() -> anyhow::Result<()> {
 fn a_newcomer_that_nobody_can_dial_never_votes() -> anyhow::Result<()> {
     machines::test(2, async |site| {
         let [first, second] = site.machines() else { unreachable!("two were made") };
-        begin(site, first, &peer_addr(first)).await?;
+        begin(site, first, &steady(first)).await?;
         let nowhere = format!("{}:{PEER_PORT}", address(99));
         let own = second.peer_endpoint();
         let join = ["--join", &first.endpoint(), "--peer-addr", &own, "--advertise-peer", &nowhere];
         second.serve(&join)?;
         // It may end or wait, but it says why.
-        wait_for("it is told why it does not belong yet", SETTLE_MAX, async || {
+        wait_for("it is told why it does not belong yet", HANG, async || {
             second.said().ok()?.contains(&nowhere).then_some(())
         })
         .await?;
@@ -48,7 +48,7 @@ fn a_newcomer_that_nobody_can_dial_never_votes() -> anyhow::Result<()> {
         ensure!(status.members.len() == 1, "it was taken in: {:?}", status.members);
 
         second.kill();
-        begin(site, second, &peer_addr(second)).await?;
+        begin(site, second, &steady(second)).await?;
         votes(site, 2).await
     })
 }
@@ -81,8 +81,7 @@ fn two_nodes_with_each_others_addresses_do_not_both_lead() -> anyhow::Result<()>
         keys.extend(write(&client_of(site, &[1, 2, 3]), "after", 20).await?);
         site.machine(1).kill();
         all_there(&client_of(site, &[2, 3]), &keys).await?;
-        ensure!(says_who_answered(site)?, "no log says who answered");
-        Ok(())
+        says_who_answered(site).await
     })
 }
 
@@ -160,6 +159,7 @@ fn members_whose_addresses_all_lead_to_one_have_one_vote() -> anyhow::Result<()>
         names.iter().for_each(|name| name.aim(vec![first.peer_socket()]));
         let alone = write(&impatient(site, &[1]), "alone", 1).await;
         ensure!(alone.is_err(), "one of three nodes acknowledged a write");
+        says_who_answered(site).await?;
 
         for (machine, name) in site.machines().iter().zip(&names) {
             name.aim(vec![machine.peer_socket()]);
@@ -167,16 +167,14 @@ fn members_whose_addresses_all_lead_to_one_have_one_vote() -> anyhow::Result<()>
         for machine in rest {
             again(machine, &["--advertise-peer", &name(machine)])?;
         }
-        all_there(&client_of(site, &[1, 2, 3]), &keys).await?;
-        ensure!(says_who_answered(site)?, "no log says who answered");
-        Ok(())
+        all_there(&client_of(site, &[1, 2, 3]), &keys).await
     })
 }
 
 #[test]
 fn a_node_that_is_given_another_name_is_no_copy() -> anyhow::Result<()> {
     machines::test(3, async |site| {
-        start(site, peer_addr).await?;
+        start(site, steady).await?;
         let third = site.machine(3);
         // It forwards as long as it lives.
         let forwarder = site.forwarder(vec![third.peer_socket()]).await?;
@@ -184,7 +182,7 @@ fn a_node_that_is_given_another_name_is_no_copy() -> anyhow::Result<()> {
         third.stop().await?;
         // It still listens where it did.
         again(third, &["--advertise-peer", &name])?;
-        wait_for("the cluster knows its new name", SETTLE_MAX, async || {
+        wait_for("the cluster knows its new name", HANG, async || {
             if let Err(ended) = third.check() {
                 return Some(Err(ended));
             }
@@ -210,12 +208,9 @@ fn impatient(site: &Site, numbers: &[u8]) -> Client {
     client_of(site, numbers).with_timeout(REFUSED_FOR)
 }
 
-/// Whether a node says that another one answered than it had called.
-fn says_who_answered(site: &Site) -> anyhow::Result<bool> {
-    for machine in site.machines() {
-        if machine.said()?.lines().any(|line| line.contains(" answers at ")) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+/// Waits until a node says that another one answered than it had called.
+async fn says_who_answered(site: &Site) -> anyhow::Result<()> {
+    let says = |machine: &Machine| machine.said().is_ok_and(|said| said.contains(" answers at "));
+    let any = async || site.machines().iter().any(says).then_some(());
+    wait_for("a log says who answered", HANG, any).await
 }

@@ -8,6 +8,7 @@ use holdfast_cluster_tests::Cluster;
 use holdfast_proto::v1;
 use holdfast_proto::v1::change_sources_client::ChangeSourcesClient;
 use holdfast_proto::v1::cluster_client::ClusterClient;
+use holdfast_proto::v1::locks_client::LocksClient;
 use holdfast_proto::v1::masters_client::MastersClient;
 use holdfast_proto::v1::objects_client::ObjectsClient;
 use holdfast_proto::v1::state_client::StateClient;
@@ -21,6 +22,7 @@ pub struct Raw {
     pub state: StateClient<Channel>,
     pub masters: MastersClient<Channel>,
     pub sources: ChangeSourcesClient<Channel>,
+    pub locks: LocksClient<Channel>,
     pub stm: StmClient<Channel>,
     pub objects: ObjectsClient<Channel>,
     pub cluster: ClusterClient<Channel>,
@@ -48,6 +50,7 @@ impl Raw {
             state: StateClient::new(channel.clone()),
             masters: MastersClient::new(channel.clone()),
             sources: ChangeSourcesClient::new(channel.clone()),
+            locks: LocksClient::new(channel.clone()),
             stm: StmClient::new(channel.clone()).max_decoding_message_size(16 << 20),
             objects: ObjectsClient::new(channel.clone()),
             cluster: ClusterClient::new(channel),

@@ -1,9 +1,7 @@
 //! A join line admits one node, in time, to the cluster that issued it. // A2 A4
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, Options};
+use holdfast_cluster_tests::{Cluster, HANG, Options};
 use holdfast_proto::secrets::JoinLine;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -53,7 +51,7 @@ async fn used_expired_revoked_and_mistyped_lines_are_refused() -> anyhow::Result
     std::fs::create_dir(&dir)?;
     std::fs::write(dir.join("TRUST"), key)?;
     cluster.start_with_line(second, &used)?;
-    cluster.wait_end(second, Duration::from_secs(30)).await?;
+    cluster.wait_end(second, HANG).await?;
     ensure!(cluster.log(second)?.contains("the join line was revoked"));
     cluster.finish().await
 }

@@ -1,11 +1,11 @@
 //! Trust through a cluster's life: securing it, renewal, restore, recovery and wrong clocks. // A1 N6
 
 use std::process::Command;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
-use holdfast_cluster_tests::{Cluster, Options};
+use holdfast_cluster_tests::{Cluster, HANG, Options};
 
 use super::{add, client, is_private, new_node, refused, secured, text};
 
@@ -35,7 +35,7 @@ async fn a_running_cluster_is_secured_by_one_command() -> anyhow::Result<()> {
     cluster.join()?;
     cluster.settled().await?;
     cluster.kill_all();
-    (0..4).try_for_each(|index| cluster.start_node(index))?;
+    (0..4).try_for_each(|index| cluster.start_electing(index))?;
     cluster.settled().await?;
     ensure!(value(&cluster.client()).await? == b"7");
     cluster.finish().await
@@ -92,10 +92,10 @@ async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
     let (dir, old) = (cluster.data_dir(0), cluster.dir().join("old"));
     // A node may have applied what it has not written yet.
     cluster.term(0)?;
-    cluster.wait_end(0, Duration::from_secs(30)).await?;
+    cluster.wait_end(0, HANG).await?;
     std::fs::rename(&dir, &old)?;
     let recover = ["recover", text(&old), "--into", text(&dir)];
-    let blind = holdfast_cluster_tests::serve_until_end(&recover, &[], Duration::from_secs(30))?;
+    let blind = holdfast_cluster_tests::serve_until_end(&recover, &[], HANG)?;
     refused(&blind, 5, "unauthenticated", "may still work")?;
     cluster.kill_all();
 
@@ -111,8 +111,8 @@ async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
             cluster.succeed(&["clients", "--credential", text(&admin)])?.stdout.contains("admin-2")
         );
         if let Some(index) = old_node {
-            cluster.start_node(index)?;
-            cluster.wait_end(index, Duration::from_secs(30)).await?;
+            cluster.start_electing(index)?;
+            cluster.wait_end(index, HANG).await?;
             ensure!(cluster.log(index)?.contains("error[replaced]"));
         }
         cluster.kill(0);
@@ -159,8 +159,9 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
         Ok(std::fs::rename(next, &library)?)
     };
     set_for_new_processes(0)?;
-    let env = vec![("LD_PRELOAD".to_owned(), text(&library).to_owned())];
-    let cluster = Cluster::start(3, Options { secured: true, env, ..Options::default() }).await?;
+    let mut options = Options { secured: true, ..Options::electing_slowly() };
+    options.env.push(("LD_PRELOAD".to_owned(), text(&library).to_owned()));
+    let cluster = Cluster::start(3, options).await?;
     for offset in [YEAR_S, -YEAR_S] {
         let line = cluster.invite(&[])?;
         set_for_new_processes(offset)?;

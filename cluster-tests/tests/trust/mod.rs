@@ -11,7 +11,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use holdfast_client::{Client, ClientConfig, Credential};
-use holdfast_cluster_tests::{Cluster, Ended, Options, ports};
+use holdfast_cluster_tests::{Cluster, Ended, HANG, Options, ports};
 
 async fn secured(size: usize) -> anyhow::Result<Cluster> {
     Cluster::start(size, Options { secured: true, ..Options::default() }).await
@@ -26,7 +26,9 @@ fn add(cluster: &Cluster, name: &str, flags: &[&str]) -> anyhow::Result<Credenti
 }
 
 fn client(credential: &Credential) -> Client {
-    Client::connect_with(ClientConfig::new(&credential.file().endpoints), Some(credential.clone()))
+    let config =
+        ClientConfig { call_timeout: HANG, ..ClientConfig::new(&credential.file().endpoints) };
+    Client::connect_with(config, Some(credential.clone()))
 }
 
 /// Runs a new node beside a cluster until it ends.

@@ -1,10 +1,8 @@
 //! Callers without a member's key or a credential are refused, and both ends learn why. // A1
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use holdfast_client::Credential;
-use holdfast_cluster_tests::{Cluster, Options, http, serve_until_end};
+use holdfast_cluster_tests::{Cluster, HANG, Options, http, serve_until_end};
 use holdfast_proto::tls;
 use rcgen::KeyPair;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,7 +14,6 @@ use super::{add, audited, new_node, refused, secured, text};
 
 const PEER_CALLS: &str =
     "Hello StreamAppend Vote PreVote TransferLeader InstallSnapshot Forward ReadIndex Digest Space";
-const END_MAX: Duration = Duration::from_secs(30);
 
 async fn all_refused(cluster: &Cluster, wire: Wire, why: &str) -> anyhow::Result<()> {
     for call in PEER_CALLS.split(' ') {
@@ -57,7 +54,7 @@ async fn the_peer_port_answers_only_the_key_of_the_member_that_calls() -> anyhow
     let removal = cluster.succeed(&["members", "remove", "n3"])?;
     ensure!(removal.stderr.contains("holdfast trust renew"), "{removal:?}");
     all_refused(&cluster, call(Some(&third), "3").await?, "it was removed").await?;
-    ensure!(cluster.wait_end(2, END_MAX).await?.code() == Some(5), "it learns of its removal");
+    ensure!(cluster.wait_end(2, HANG).await?.code() == Some(5), "it learns of its removal");
     let is_closed = async || {
         member.status("peer.v1.Peer/Hello", ()).await.message().contains("was closed").then_some(())
     };
@@ -90,12 +87,12 @@ async fn clusters_of_another_kind_or_ca_refuse_each_other() -> anyhow::Result<()
     cluster.kill(0);
     let dir = cluster.data_dir(0);
     let opened =
-        serve_until_end(&["serve", "--insecure-network", "--data-dir", text(&dir)], &[], END_MAX)?;
+        serve_until_end(&["serve", "--insecure-network", "--data-dir", text(&dir)], &[], HANG)?;
     refused(&opened, 2, "bad-config", "stays secured")?;
     std::fs::remove_file(dir.join("TRUST"))?;
     cluster.start_node(0)?;
     ensure!(
-        cluster.wait_end(0, END_MAX).await?.code() == Some(8),
+        cluster.wait_end(0, HANG).await?.code() == Some(8),
         "a lost key does not open the node"
     );
     tokio::try_join!(cluster.finish(), other.finish(), plain.finish()).map(drop)
