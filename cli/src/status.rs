@@ -95,6 +95,8 @@ pub(crate) struct Assessment {
     pub(crate) alarms: Vec<(u64, String)>,
     /// Where nodes of other clusters answer, and of which.
     pub(crate) strangers: Vec<(String, String)>,
+    /// Where nodes of this cluster have answered. Behind a proxy, these are not the members' own endpoints.
+    pub(crate) answering: Vec<String>,
 }
 
 /// Asks all nodes and comes to a verdict, in less than a second.
@@ -114,11 +116,10 @@ pub(crate) fn assess(seen: &BTreeMap<String, Seen>) -> Assessment {
     };
     let is_ours = |s: &NodeStatus| s.header.cluster_id == reference.header.cluster_id;
     let ours: Vec<NodeStatus> = answers.into_iter().filter(is_ours).collect();
-    let strangers: Vec<(&String, &NodeStatus)> = seen
+    let (answering, strangers): (Vec<_>, Vec<_>) = seen
         .iter()
         .filter_map(|(endpoint, answer)| Some((endpoint, answer.as_ref().ok()?)))
-        .filter(|(_, status)| !is_ours(status))
-        .collect();
+        .partition(|(_, status)| is_ours(status));
     let mut nodes: Vec<NodeView> =
         reference.members.iter().map(|member| view(member, &ours, seen)).collect();
     if nodes.is_empty() {
@@ -143,6 +144,7 @@ pub(crate) fn assess(seen: &BTreeMap<String, Seen>) -> Assessment {
         can_lose: 0,
         alarms,
         strangers,
+        answering: answering.into_iter().map(|(endpoint, _)| endpoint.clone()).collect(),
     };
     assessment.judge(&ours, leader.is_some());
     assessment
@@ -406,6 +408,7 @@ fn nobody(seen: &BTreeMap<String, Seen>) -> Assessment {
         can_lose: 0,
         alarms: Vec::new(),
         strangers: Vec::new(),
+        answering: Vec::new(),
     }
 }
 

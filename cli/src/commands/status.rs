@@ -17,15 +17,13 @@ use crate::local::network;
 use crate::local::network::text::condition;
 use crate::names::node_name;
 use crate::output::{Format, Output, one_line, print_line};
-use crate::probe::Probe;
+use crate::probe::{NODE_WITHIN, Probe};
 use crate::roles::{self, can_fail, counted};
 use crate::status::{Assessment, NodeView, Verdict, look};
 use crate::units::{clock_time, human, millis};
 
 /// How often `--watch` looks.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// How long `status` may ask about idle masters.
-const EXTRAS_WITHIN: Duration = Duration::from_millis(100);
 /// Moves to the upper left corner and clears the screen (ECMA-48: CUP, ED).
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
@@ -47,7 +45,11 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
         (_, failure) => {
             let (idle, backup) = match failure {
                 Some(_) => (None, None),
-                None => tokio::join!(idle_masters(&probe, &args.namespace), last_backup(&probe)),
+                None => {
+                    // Without the silent nodes, which would delay the verdict again.
+                    let probe = Probe::new(&assessment.answering);
+                    tokio::join!(idle_masters(&probe, &args.namespace), last_backup(&probe))
+                }
             };
             let mut lines = vec![text(&assessment)];
             lines.extend(security_line(security));
@@ -71,8 +73,8 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
 /// The weakest protection among the nodes that answer. Older releases do not tell theirs.
 async fn security(probe: &Probe, assessment: &Assessment) -> Security {
     let mut asked = tokio::task::JoinSet::new();
-    for node in assessment.nodes.iter().filter(|node| node.status.is_some()) {
-        let (trust, endpoint) = (probe.client().trust(), node.endpoint.clone());
+    for endpoint in &assessment.answering {
+        let (trust, endpoint) = (probe.client().trust(), endpoint.clone());
         asked.spawn(async move { trust.security(&endpoint).await });
     }
     asked.join_all().await.into_iter().flatten().max().unwrap_or_default()
@@ -93,18 +95,17 @@ fn with_security(mut json: Value, security: Security) -> Value {
     json
 }
 
-/// Why masters own nothing; none if no node says so in time, since the verdict does not wait for it.
+/// Why masters own nothing; `None` if no node answers in time.
 async fn idle_masters(probe: &Probe, namespace: &str) -> Option<Reasons> {
-    let client =
-        probe.client().with_namespace(namespace).with_timeout(EXTRAS_WITHIN).with_local_reads();
+    let client = probe.client().with_namespace(namespace).with_local_reads();
     let reading = async { idle::reasons(&client, &client.masters().list().await?).await };
-    tokio::time::timeout(EXTRAS_WITHIN, reading).await.ok()?.ok()
+    tokio::time::timeout(NODE_WITHIN, reading).await.ok()?.ok()
 }
 
-/// When the last backup was taken; `None` if there is none, or if no node says so at once.
+/// When the last backup was taken; `None` if there is none, or if no node answers in time.
 async fn last_backup(probe: &Probe) -> Option<u64> {
-    let client = probe.client().with_timeout(EXTRAS_WITHIN).with_local_reads();
-    tokio::time::timeout(EXTRAS_WITHIN, client.backups().last_unix_ms()).await.ok()?.ok()?
+    let client = probe.client().with_local_reads();
+    tokio::time::timeout(NODE_WITHIN, client.backups().last_unix_ms()).await.ok()?.ok()?
 }
 
 fn backup_line(unix_ms: u64) -> String {
