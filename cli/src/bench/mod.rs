@@ -37,6 +37,9 @@ use target::{Scratch, Target};
 
 /// Measures, and prints what came out.
 pub(crate) async fn run(args: &BenchArgs, output: Output) -> Outcome<Exit> {
+    if cfg!(debug_assertions) {
+        output.note("This build is not optimised. For real figures: cargo build --profile dist");
+    }
     cpu::raise_descriptor_limit();
     let stop = Stop::listen()?;
     let scratch = args.local.then(Scratch::make).transpose()?;

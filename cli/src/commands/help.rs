@@ -58,6 +58,7 @@ fn visible(command: &Command) -> Command {
     Command::new(command.get_name().to_owned())
         .about(command.get_about().cloned().unwrap_or_default())
         .disable_help_subcommand(true)
+        .subcommand_negates_reqs(command.is_subcommand_negates_reqs_set())
         .visible_aliases(command.get_visible_aliases().map(str::to_owned).collect::<Vec<_>>())
         .args(command.get_arguments().filter(|arg| !arg.is_hide_set()))
         .subcommands(command.get_subcommands().filter(|c| !c.is_hide_set()).map(visible))
@@ -82,12 +83,17 @@ fn completion_script(shell: Shell) -> String {
     String::from_utf8_lossy(&script).trim_end().to_owned()
 }
 
-/// Prints the version.
+/// Prints the version, and the commit if the build knew it.
 pub(crate) fn version(output: Output) -> Exit {
-    let version = env!("CARGO_PKG_VERSION");
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("HOLDFAST_COMMIT"));
+    let commit = commit.filter(|commit| !commit.is_empty());
+    let text = match commit {
+        Some(commit) => format!("holdfast {version} (commit {commit})"),
+        None => format!("holdfast {version}"),
+    };
     output.answer(
-        &format!("holdfast {version}"),
-        || json!({ "schema": "holdfast.version/v1", "version": version }),
+        &text,
+        || json!({ "schema": "holdfast.version/v1", "version": version, "commit": commit }),
     );
     Exit::Done
 }
