@@ -85,7 +85,8 @@ mod tests {
             connected.push(more.unwrap());
         }
         let endpoints = ["127.0.0.1:1".to_owned(), silent.to_string()];
-        let checked = timeout(REFUSED_MAX * 4, check(&endpoints)).await;
+        // The system would try to connect for two minutes.
+        let checked = timeout(Duration::from_secs(60), check(&endpoints)).await;
         assert_eq!(checked.expect("it waits for the silent one"), Ok(()));
     }
 }

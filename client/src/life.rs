@@ -247,7 +247,7 @@ mod tests {
     #[tokio::test]
     async fn loss_is_told_when_the_clock_reaches_the_end() {
         let life = Life::new(BootTime::now() + Duration::from_millis(30));
-        let told = tokio::time::timeout(Duration::from_secs(20), life.lost()).await;
+        let told = tokio::time::timeout(Duration::from_secs(60), life.lost()).await;
         assert_eq!(told, Ok(Loss::Expired));
         assert!(BootTime::now() >= life.until());
     }

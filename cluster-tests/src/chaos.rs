@@ -10,9 +10,6 @@ use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 
-/// Longest time that a write after a kill may take: far above any promise, to end a test that hangs.
-const RECOVER_MAX: Duration = Duration::from_secs(30);
-
 /// One kill of a leader.
 #[derive(Debug, Clone, Copy)]
 pub struct Kill {
@@ -87,12 +84,7 @@ async fn run(
     noted: watch::Sender<Vec<Kill>>,
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    let state = cluster
-        .client_with(|config| {
-            config.namespace = "chaos".to_owned();
-            config.call_timeout = RECOVER_MAX;
-        })
-        .state();
+    let state = cluster.client_with(|config| config.namespace = "chaos".to_owned()).state();
     let object = state.get_object_id("chaos", "pulse").await?;
     let mut next = Instant::now() + every;
     for round in 1_u64.. {
@@ -100,7 +92,6 @@ async fn run(
             _ = stopped.wait_for(|stopped| *stopped) => break,
             () = tokio::time::sleep_until(next) => {}
         }
-        next += every;
         let node = cluster.leader().await?;
         let at = Instant::now();
         cluster.kill(node);
@@ -116,6 +107,8 @@ async fn run(
         restarted?;
         let kill = Kill { node, at, recovered: recovered? };
         noted.send_modify(|kills| kills.push(kill));
+        // After a slow recovery the clients still get time to make progress.
+        next = (next + every).max(Instant::now() + every / 4);
     }
     Ok(())
 }

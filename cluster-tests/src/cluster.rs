@@ -17,15 +17,14 @@ use holdfast_network::{Network, Route, Rules, host_of};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use crate::elections::without_elections;
 use crate::node::NodeProcess;
 use crate::ports::{self, Port};
+use crate::scale::HANG;
 use crate::wait::wait_for;
 
-/// How long a cluster may take to come up, and to settle after a fault. Far above what it takes:
-/// it ends a test that hangs.
-const SETTLE_MAX: Duration = Duration::from_secs(30);
-/// How long a node may take to say how it is.
-const STATUS_MAX: Duration = Duration::from_secs(1);
+/// How long one look for the leader waits for a node, which may be paused.
+const LOOK_MAX: Duration = Duration::from_secs(1);
 /// How often a start is tried whose ports turned out to be taken.
 const STARTS_MAX: usize = 3;
 /// How much of each log a failed test prints.
@@ -53,6 +52,23 @@ pub struct Options {
     pub network: bool,
     /// The cluster is secured, and its clients are admins.
     pub secured: bool,
+    /// The nodes have the production election timeouts, for tests that kill, pause or isolate a leader, or
+    /// restart a majority. Such a test must expect an election at any time. Otherwise see [`without_elections`].
+    pub elections: bool,
+}
+
+impl Options {
+    /// The defaults with [`Options::elections`].
+    #[must_use]
+    pub fn electing() -> Options {
+        Options { elections: true, ..Options::default() }
+    }
+
+    /// As [`Options::electing`], with [`slow_elections`](crate::slow_elections).
+    #[must_use]
+    pub fn electing_slowly() -> Options {
+        Options { env: crate::slow_elections(), ..Options::electing() }
+    }
 }
 
 /// Nodes that belong together. Index 0 is the node with id 1, and so on. All methods take `&self`,
@@ -84,7 +100,7 @@ impl Cluster {
     /// Starts `size` nodes and waits until all of them vote and a write has reached each.
     ///
     /// # Errors
-    /// If a node ends, or they are not ready within 30 s.
+    /// If a node ends, or they are not ready within [`HANG`].
     pub async fn start(size: usize, options: Options) -> anyhow::Result<Cluster> {
         let mut attempt = 1;
         loop {
@@ -154,7 +170,7 @@ impl Cluster {
     /// write has reached all that run.
     ///
     /// # Errors
-    /// If a node ended by itself, or after 30 s.
+    /// If a node ended by itself, or after [`HANG`].
     pub async fn settled(&self) -> anyhow::Result<()> {
         let size = self.size();
         self.wait("all nodes vote and agree on a leader", || async {
@@ -185,7 +201,7 @@ impl Cluster {
     /// As [`Cluster::settled`].
     pub async fn written_everywhere(&self) -> anyhow::Result<()> {
         let client = self.client_with(|config| config.namespace = "harness".to_owned());
-        let state = client.with_timeout(SETTLE_MAX).state();
+        let state = client.state();
         let object = state.get_object_id("harness", "probe").await.context("a first write")?;
         let value = rand::random::<u64>().to_string();
         let revision = state.set(object, "ready", value).await.context("a write")?.mod_revision;
@@ -288,7 +304,7 @@ impl Cluster {
     /// As [`Cluster::client`], with settings changed by `change`.
     #[must_use]
     pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
-        let mut config = ClientConfig::new(self.endpoints());
+        let mut config = ClientConfig { call_timeout: HANG, ..ClientConfig::new(self.endpoints()) };
         change(&mut config);
         Client::connect_with(config, self.credential())
     }
@@ -312,7 +328,7 @@ impl Cluster {
         self.client_with(|config| config.endpoints = vec![endpoint])
     }
 
-    /// What node `index` says about itself; asked within a second.
+    /// What node `index` says about itself.
     ///
     /// # Errors
     /// If it does not answer.
@@ -326,8 +342,8 @@ impl Cluster {
     /// it in that term.
     pub async fn leader_now(&self) -> Option<usize> {
         let size = self.size();
-        let asked =
-            self.running().into_iter().map(|index| async move { self.status(index).await.ok() });
+        let ask = async |index| tokio::time::timeout(LOOK_MAX, self.status(index)).await.ok()?.ok();
+        let asked = self.running().into_iter().map(ask);
         let answers: Vec<NodeStatus> =
             futures::future::join_all(asked).await.into_iter().flatten().collect();
         let leads = |status: &&NodeStatus| status.role == Role::Leader && status.ready;
@@ -343,7 +359,7 @@ impl Cluster {
     /// Waits until there is a leader; see [`Cluster::leader_now`].
     ///
     /// # Errors
-    /// If a node ended by itself, or after 30 s.
+    /// If a node ended by itself, or after [`HANG`].
     pub async fn leader(&self) -> anyhow::Result<usize> {
         self.wait("there is a leader", || self.leader_now()).await
     }
@@ -371,6 +387,15 @@ impl Cluster {
     /// As [`Cluster::start_node`].
     pub fn start_node_with(&self, index: usize, args: &[String]) -> anyhow::Result<()> {
         self.node(index).lock().start_with(args)
+    }
+
+    /// As [`Cluster::start_node`], with [`slow_elections`](crate::slow_elections) for this start. A test whose
+    /// earlier steps need one leader restarts its nodes with it.
+    ///
+    /// # Errors
+    /// As [`Cluster::start_node`].
+    pub fn start_electing(&self, index: usize) -> anyhow::Result<()> {
+        self.start_node_with(index, &crate::as_flags(crate::slow_elections()))
     }
 
     /// SIGKILL; returns when the process is gone. Nothing if it does not run.
@@ -461,7 +486,7 @@ impl Cluster {
         self.network().change(|rules| *rules = Rules::default());
     }
 
-    /// Waits for a condition as [`wait_for`] does, at most 30 s, and ends early if a node has ended
+    /// Waits for a condition as [`wait_for`] does, at most [`HANG`], and ends early if a node has ended
     /// by itself.
     ///
     /// # Errors
@@ -471,7 +496,7 @@ impl Cluster {
         what: &str,
         mut condition: impl FnMut() -> F,
     ) -> anyhow::Result<T> {
-        wait_for(what, SETTLE_MAX, || {
+        wait_for(what, HANG, || {
             let checked = self.check();
             let looked = condition();
             async {
@@ -498,7 +523,7 @@ impl Cluster {
     /// Waits until all nodes that run have applied the same entries and hold the same state.
     ///
     /// # Errors
-    /// If they do not within 30 s; also if they disagree.
+    /// If they do not within [`HANG`]; also if they disagree.
     pub async fn same_state(&self) -> anyhow::Result<()> {
         self.wait("all nodes have applied the same", || async {
             let asked = self.running().into_iter().map(|index| self.status(index));
@@ -575,7 +600,9 @@ impl Cluster {
         let [client, peer, closed]: [Port; 3] =
             ports::reserve(3)?.try_into().expect("three were asked for");
         let log = dir.join(format!("n{id}.log"));
-        let mut process = NodeProcess::new(Vec::new(), self.options.env.clone(), &log)?;
+        let timers = if self.options.elections { Vec::new() } else { without_elections() };
+        let env = [timers, self.options.env.clone()].concat();
+        let mut process = NodeProcess::new(Vec::new(), env, &log)?;
         if let Some(program) = &self.options.program {
             process.set_program(program.clone());
         }

@@ -10,9 +10,6 @@ use tokio::sync::mpsc;
 
 use crate::programs;
 
-/// Longest wait for something that it is to say. Far above what it takes: it ends a test that hangs.
-const SAY_MAX: Duration = Duration::from_secs(30);
-
 /// A caller's process. Dropping it kills it and waits for it.
 #[derive(Debug)]
 pub struct CreatorProcess {
@@ -59,9 +56,9 @@ impl CreatorProcess {
     /// The rest of the next line, which must begin so.
     ///
     /// # Errors
-    /// If it says something else, ends, or says nothing for 30 s.
+    /// If it says something else, ends, or says nothing for [`HANG`](crate::HANG).
     pub async fn says(&mut self, beginning: &str) -> anyhow::Result<String> {
-        let said = tokio::time::timeout(SAY_MAX, self.said.recv()).await;
+        let said = tokio::time::timeout(crate::HANG, self.said.recv()).await;
         let line = said.with_context(|| format!("it never said {beginning:?}"))?;
         let line = line.with_context(|| format!("it ended without saying {beginning:?}"))?;
         match line.strip_prefix(beginning) {

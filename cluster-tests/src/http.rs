@@ -1,13 +1,8 @@
 //! What a probe or a scraper does: one HTTP/1.1 request on a connection of its own.
 
-use std::time::Duration;
-
 use anyhow::Context as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-/// How long a page may take. Far above what it takes: it ends a test that hangs.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// The answer to a request.
 #[derive(Debug)]
@@ -33,7 +28,7 @@ pub async fn ask(endpoint: &str, method: &str, path: &str) -> anyhow::Result<Pag
         stream.read_to_string(&mut answer).await?;
         anyhow::Ok(answer)
     };
-    let answer = tokio::time::timeout(ANSWER_MAX, asked).await;
+    let answer = tokio::time::timeout(crate::HANG, asked).await;
     let answer = answer.with_context(|| format!("{method} {path}: not closed in time"))??;
     let (head, body) = answer.split_once("\r\n\r\n").context("no end of the headers")?;
     let status = head.split(' ').nth(1).context("no status")?.parse()?;

@@ -17,16 +17,17 @@
 //!   [`Cluster`] or a [`StandIn`] ends its children and waits for them. Those of [`machines`] are also
 //!   noted by pid and start time, and ended by the next run if a test was killed.
 //! - A node keeps its ports over restarts, and no two tests get the same ones ([`ports`]).
+//! - A cluster elects no leader by itself, unless its test asks for that ([`Options::elections`]).
 //! - Every wait has a bound, and says what it waited for when that has passed ([`wait_for`]).
 //! - A [`Cluster`] that is dropped without [`Cluster::finish`] belongs to a test that failed: it
 //!   prints the ends of its nodes' logs.
 //!
 //! # Environment
 //! - `HOLDFAST_BIN`: the program to test; by default `holdfast` in the directory of the build.
-//! - `HOLDFAST_SCALE=full`: the full counts and the tight time bounds; else those for CI.
+//! - `HOLDFAST_SCALE`: `timed` for the promised time bounds, `full` for those and the full counts.
+//! - `HOLDFAST_SKIPS`: a file to which [`skip()`] appends. Under `CI=true` a skip is a failure.
 //! - `HOLDFAST_FIGURES`: a file to which [`report`] appends.
 //! - `HOLDFAST_SEED`: a number that chooses the same faults and calls again.
-//! - `HOLDFAST_RELEASED`: the released program, for tests of upgrades and of old data.
 //! - `HOLDFAST_KEEP=1`: data directories and logs of a failed test are kept.
 
 mod chaos;
@@ -34,6 +35,7 @@ mod cluster;
 mod cpu;
 mod creator;
 mod disk;
+mod elections;
 mod faults;
 pub mod http;
 pub mod loopfs;
@@ -45,6 +47,7 @@ mod proxy;
 pub mod recorder;
 pub mod saver;
 mod scale;
+mod skip;
 mod stand_in;
 mod wait;
 
@@ -53,12 +56,16 @@ pub use cluster::{Cluster, Options};
 pub use cpu::cpu_time;
 pub use creator::CreatorProcess;
 pub use disk::bytes_below;
+pub use elections::{as_flags, slow_elections, without_elections};
 pub use faults::Faults;
 pub use holdfast_network::Network;
 pub use node::{Ended, NodeProcess, serve_until_end};
-pub use programs::{creator, holdfast, saver, stand_in};
+pub use programs::{creator, holdfast, released, saver, stand_in};
 pub use proxy::{Flow, Proxy};
 pub use recorder::{Record, Recorder, boot_us, micros};
-pub use scale::{Percentiles, bound, is_full, millis, report, scale};
+pub use scale::{
+    HANG, PATIENCE, Percentiles, bound, is_full, is_timed, lasting, millis, report, scale, timed,
+};
+pub use skip::skip;
 pub use stand_in::{Event, StandIn, StandInOptions};
 pub use wait::wait_for;

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 
 /// How long a mount point may stay busy after the processes on it were killed.
-const UNMOUNT_WITHIN: Duration = Duration::from_secs(10);
+const UNMOUNT_WITHIN: Duration = crate::HANG;
 /// Enough for a trial run: ext4 with a journal of 16 MiB.
 const TRIAL_BYTES: u64 = 64 << 20;
 /// `f_type` of tmpfs, statfs(2).
@@ -132,7 +132,7 @@ impl Overlay {
 
 impl Drop for Overlay {
     fn drop(&mut self) {
-        if let Err(error) = run("umount", [&self.path]) {
+        if let Err(error) = run("umount", [&self.path]).and_then(|_| forget_mounts(&self.path)) {
             eprintln!("{error:#}");
         }
     }
@@ -267,7 +267,7 @@ impl LoopFs {
                 Err(_) => sleep(Duration::from_millis(20)),
             }
         }
-        Ok(())
+        forget_mounts(&self.path())
     }
 }
 
@@ -336,6 +336,13 @@ fn remove(dir: &Path) {
     let _was_not_mounted = run("umount", [Path::new("-l"), &dir.join(OVERLAY)]);
     let _was_not_mounted = run("umount", [Path::new("-l"), &dir.join("mount")]);
     let _stays = fs::remove_dir_all(dir);
+}
+
+/// Detaches the copies of a mount that other mount namespaces hold, by removing the mount point and making it
+/// again. Such a copy keeps the file system alive, and the next mount would find its caches and not its disk.
+fn forget_mounts(point: &Path) -> Result<()> {
+    let renewed = fs::remove_dir(point).and_then(|()| fs::create_dir(point));
+    renewed.with_context(|| format!("renew {}", point.display()))
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {

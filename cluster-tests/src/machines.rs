@@ -21,9 +21,7 @@ mod machine;
 mod namespace;
 mod shell;
 
-use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 
 use anyhow::Context as _;
 use holdfast_client::{Client, ClientConfig};
@@ -32,7 +30,7 @@ pub use forwarder::Forwarder;
 pub use machine::{CLIENT_PORT, Machine, PEER_PORT};
 pub use shell::Said;
 
-use crate::report;
+use crate::skip::skip;
 use leftovers::Dir;
 use namespace::Namespace;
 
@@ -96,28 +94,6 @@ where
     ended
 }
 
-/// Says that a test was skipped, past the test runner's capture: nobody shall believe that it ran.
-///
-/// # Errors
-/// If there is no standard error.
-pub fn skip(why: &str) -> anyhow::Result<()> {
-    let thread = std::thread::current();
-    let name = thread.name().unwrap_or("a test of machines");
-    report(name, format!("SKIPPED: {why}"));
-    writeln!(std::io::stderr(), "\nSKIPPED {name}: {why}\n")?;
-    Ok(())
-}
-
-/// The released program, with which old data and old nodes are made.
-///
-/// # Errors
-/// Why there is none: for [`skip`].
-pub fn released() -> Result<PathBuf, String> {
-    let path = std::env::var_os("HOLDFAST_RELEASED").map(PathBuf::from);
-    let path = path.ok_or("HOLDFAST_RELEASED does not name the released holdfast")?;
-    if path.is_file() { Ok(path) } else { Err(format!("there is no {}", path.display())) }
-}
-
 impl Site {
     /// The machine that began at 10.77.0.`number`, from 1.
     ///
@@ -145,6 +121,7 @@ impl Site {
     #[must_use]
     pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
         let mut config = ClientConfig::new(self.machines.iter().map(Machine::endpoint));
+        config.call_timeout = crate::HANG;
         change(&mut config);
         Client::connect(config)
     }

@@ -12,8 +12,11 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use rustix::fs::{FlockOperation, flock};
 
-/// Ports are looked for from here on; local clusters of the command line start at 10000.
-const FIRST: u16 = 20_000;
+/// The first port that is tried.
+const FIRST: u16 = 2_000;
+/// The end of that range: below the default ports, and below those of `holdfast up --base-port 0`, which takes
+/// no locks.
+const END: u16 = 7_400;
 
 /// A port that no other test uses while this lives.
 #[derive(Debug)]
@@ -43,7 +46,7 @@ impl Port {
 pub fn reserve(count: usize) -> anyhow::Result<Vec<Port>> {
     let dir = std::env::temp_dir().join("holdfast-test-ports");
     std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-    let end = ephemeral_min().max(FIRST + 1000);
+    let end = ephemeral_min().clamp(FIRST + 1000, END);
     let span = u32::from(end - FIRST);
     // Somewhere else for each process, so that ports just used elsewhere are left alone.
     let start = std::process::id().wrapping_mul(37) % span;

@@ -16,7 +16,22 @@ pub fn holdfast() -> anyhow::Result<PathBuf> {
         }
         return Ok(path);
     }
-    beside_the_tests("holdfast", "cargo build --release -p holdfast-cli")
+    beside_the_tests("holdfast")
+}
+
+/// The program of a released commit, as `scripts/releases` provides it.
+///
+/// # Errors
+/// Why it is missing, for [`skip`](crate::skip()).
+pub fn released(commit: &str) -> Result<PathBuf, String> {
+    let own = std::env::current_exe().map_err(|error| error.to_string())?;
+    // The test executable is TARGET/PROFILE/deps/NAME.
+    let target = own.ancestors().nth(3).ok_or("the tests are not in a target directory")?;
+    let path = target.join("releases").join(commit).join("holdfast");
+    match path.is_file() {
+        true => Ok(path),
+        false => Err(format!("the release {commit} is missing; scripts/releases --build makes it")),
+    }
 }
 
 /// The stand-in master of this crate.
@@ -24,7 +39,7 @@ pub fn holdfast() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// If it has not been built.
 pub fn stand_in() -> anyhow::Result<PathBuf> {
-    beside_the_tests("holdfast-stand-in", "cargo build --release -p holdfast-cluster-tests --bins")
+    beside_the_tests("holdfast-stand-in")
 }
 
 /// The caller of an exclusive create of this crate.
@@ -32,7 +47,7 @@ pub fn stand_in() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// If it has not been built.
 pub fn creator() -> anyhow::Result<PathBuf> {
-    beside_the_tests("holdfast-creator", "cargo build --release -p holdfast-cluster-tests --bins")
+    beside_the_tests("holdfast-creator")
 }
 
 /// The saver of trees of this crate.
@@ -40,15 +55,15 @@ pub fn creator() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// If it has not been built.
 pub fn saver() -> anyhow::Result<PathBuf> {
-    beside_the_tests("holdfast-saver", "cargo build --release -p holdfast-cluster-tests --bins")
+    beside_the_tests("holdfast-saver")
 }
 
 /// Test executables are in `deps` of the directory where cargo puts programs.
-fn beside_the_tests(name: &str, how_to_build: &str) -> anyhow::Result<PathBuf> {
+fn beside_the_tests(name: &str) -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("find our own program")?;
     let dirs = own.ancestors().skip(1).take(2);
     let found = dirs.map(|dir| dir.join(name)).find(|path| path.is_file());
     found.with_context(|| {
-        format!("there is no {name} near {}; build it: {how_to_build}", own.display())
+        format!("there is no {name} near {}; build it: cargo build", own.display())
     })
 }

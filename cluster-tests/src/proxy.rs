@@ -19,9 +19,6 @@ use tokio::task::JoinSet;
 
 use crate::ports::{self, Port};
 
-/// How long the proxy may take to do what it is told.
-const OBEY_MAX: Duration = Duration::from_secs(5);
-
 /// A proxy before one address. Dropping it closes all its connections.
 #[derive(Debug)]
 pub struct Proxy {
@@ -143,7 +140,7 @@ impl Proxy {
 
     async fn is_open(&self, wanted: bool) -> anyhow::Result<()> {
         let mut open = self.open.clone();
-        let waited = tokio::time::timeout(OBEY_MAX, open.wait_for(|open| *open == wanted)).await;
+        let waited = tokio::time::timeout(crate::HANG, open.wait_for(|open| *open == wanted)).await;
         waited.context("the proxy does not obey")?.context("the proxy has ended")?;
         Ok(())
     }

@@ -1,20 +1,40 @@
-//! How much a test does, and what it found.
+//! How much a test does, how long it may take, and what it measured.
 //!
-//! At full scale the counts and bounds are the ones that the project promises, for a machine that
-//! does nothing else. CI machines are shared and slow, and time is short: there the counts are
-//! small and the time bounds five times as long. What must *never* happen is the same at both.
+//! | `HOLDFAST_SCALE` | counts | upper bounds on time |
+//! |---|---|---|
+//! | unset | small | only [`HANG`] |
+//! | `timed` | small | as promised |
+//! | `full` | as promised | as promised |
+//!
+//! The promised bounds hold for an optimised program on a machine that does nothing else. What must *never*
+//! happen is the same at every scale.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// How much longer everything may take at CI scale.
-const CI_SLACK: u32 = 5;
+/// The one limit against hangs. It is far above anything that a loaded machine needs.
+pub const HANG: Duration = Duration::from_secs(60);
+
+/// The variable that lets a command wait for the cluster as long as [`HANG`], unless it has a `--timeout`.
+pub const PATIENCE: (&str, &str) = ("HOLDFAST_TIMEOUT", "60s");
 
 /// Whether the full counts are asked for.
 #[must_use]
 pub fn is_full() -> bool {
-    std::env::var("HOLDFAST_SCALE").is_ok_and(|scale| scale == "full")
+    wanted() == "full"
+}
+
+/// Whether the promised time bounds apply.
+#[must_use]
+pub fn is_timed() -> bool {
+    !wanted().is_empty()
+}
+
+fn wanted() -> String {
+    let scale = std::env::var("HOLDFAST_SCALE").unwrap_or_default();
+    assert!(["", "timed", "full"].contains(&&*scale), "HOLDFAST_SCALE={scale}: use timed or full");
+    scale
 }
 
 /// `full` at full scale, else `ci`.
@@ -22,10 +42,22 @@ pub fn scale<T>(full: T, ci: T) -> T {
     if is_full() { full } else { ci }
 }
 
-/// A time bound: as given at full scale, five times as long at CI scale.
+/// An upper bound on wall time: `promised` in a timed run, else [`HANG`].
 #[must_use]
-pub fn bound(full: Duration) -> Duration {
-    scale(full, full * CI_SLACK)
+pub fn bound(promised: Duration) -> Duration {
+    if is_timed() { promised } else { HANG.max(promised) }
+}
+
+/// `timed` in a timed run, else `ci`: for a load or a pace that belongs to a promised bound.
+pub fn timed<T>(timed: T, ci: T) -> T {
+    if is_timed() { timed } else { ci }
+}
+
+/// A ttl, grace or timeout that must hold for a while and that the test then waits out: `promised` in a timed
+/// run, else long enough for a starved process to renew it.
+#[must_use]
+pub fn lasting(promised: Duration) -> Duration {
+    timed(promised, promised.max(Duration::from_secs(4)))
 }
 
 /// Shorthand for milliseconds.

@@ -6,8 +6,12 @@ use std::time::Duration;
 use anyhow::bail;
 use tokio::time::Instant;
 
-/// How often a condition is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+use crate::scale::timed;
+
+/// The pause between two looks at a condition.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Unless time is measured, pauses grow up to this: each look takes processor time from other tests.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Looks at a condition until it gives something; each look may wait by itself.
 ///
@@ -18,7 +22,8 @@ pub async fn wait_for<T, F: Future<Output = Option<T>>>(
     within: Duration,
     mut condition: impl FnMut() -> F,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + within;
+    let began = Instant::now();
+    let deadline = began + within;
     loop {
         let looked = tokio::time::timeout_at(deadline, condition()).await;
         if let Ok(Some(value)) = looked {
@@ -27,6 +32,7 @@ pub async fn wait_for<T, F: Future<Output = Option<T>>>(
         if Instant::now() >= deadline {
             bail!("{what}: not within {within:?}");
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(timed(PAUSE_MIN, (began.elapsed() / 4).clamp(PAUSE_MIN, PAUSE_MAX)))
+            .await;
     }
 }

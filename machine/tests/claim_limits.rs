@@ -9,8 +9,7 @@ use holdfast_machine::limits::{
 };
 use holdfast_machine::{Command, Refusal, Reply, masters};
 
-mod support;
-use support::{Cluster, NAMESPACE};
+use crate::support::{Cluster, NAMESPACE};
 
 impl Cluster {
     fn lease(&mut self, name: &str) -> u64 {

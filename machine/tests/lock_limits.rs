@@ -4,11 +4,10 @@ use holdfast_machine::limits::{PAGE_MAX, WAITERS_PER_SOURCE_MAX};
 use holdfast_machine::locks::{self, LOCKS_PER_LEASE_MAX, SLOTS_BYTES_MAX, SLOTS_MAX, Slots};
 use holdfast_machine::{Command, Refusal, Reply};
 
-mod support;
-use support::{Cluster, NAMESPACE};
+use crate::support::{Cluster, NAMESPACE};
 
 impl Cluster {
-    fn lease(&mut self) -> u64 {
+    fn lock_lease(&mut self) -> u64 {
         let namespace = NAMESPACE.to_owned();
         let open = locks::Command::OpenLease { namespace, ttl_ms: 1_000, grace_ms: 0 };
         match self.run(Command::Locks(open)) {
@@ -31,7 +30,7 @@ impl Cluster {
 fn a_lock_has_at_most_so_many_holders_and_waiters() {
     let mut cluster = Cluster::new();
     let mut next = |slots| {
-        let lease = cluster.lease();
+        let lease = cluster.lock_lease();
         cluster.acquire(lease, "kit", Slots::Count(slots)).map_err(|refusal| refusal.reason())
     };
     assert_eq!([next(0), next(SLOTS_MAX + 1)], [Err("OUT_OF_BOUNDS"); 2]);
@@ -45,7 +44,7 @@ fn a_lock_has_at_most_so_many_holders_and_waiters() {
 #[test]
 fn names_of_slots_have_a_size_and_an_order() {
     let mut cluster = Cluster::new();
-    let lease = cluster.lease();
+    let lease = cluster.lock_lease();
     let mut ask = |names: &[String]| cluster.acquire(lease, "kit", Slots::Named(names.to_vec()));
     // Each name counts with three more bytes.
     let mut names: Vec<_> = (0..SLOTS_BYTES_MAX / 16).map(|nth| format!("{nth:013}")).collect();
@@ -60,7 +59,7 @@ fn names_of_slots_have_a_size_and_an_order() {
 #[test]
 fn a_lease_holds_at_most_so_many_locks_and_all_are_listed() {
     let mut cluster = Cluster::new();
-    let lease = cluster.lease();
+    let lease = cluster.lock_lease();
     for nth in 0..LOCKS_PER_LEASE_MAX {
         assert_eq!(cluster.acquire(lease, &nth.to_string(), Slots::Count(1)), Ok(true));
     }
@@ -79,7 +78,8 @@ fn a_lease_holds_at_most_so_many_locks_and_all_are_listed() {
 fn a_waiter_keeps_its_turn_under_a_new_lease() {
     let mut cluster = Cluster::new();
     let mut wait = |first_lease| {
-        let (namespace, name, lease) = (NAMESPACE.to_owned(), "kit".to_owned(), cluster.lease());
+        let (namespace, name, lease) =
+            (NAMESPACE.to_owned(), "kit".to_owned(), cluster.lock_lease());
         let acquire = locks::Command::Acquire {
             namespace,
             name,
@@ -102,7 +102,7 @@ fn a_waiter_keeps_its_turn_under_a_new_lease() {
 #[test]
 fn places_count_as_locks_of_a_lease() {
     let mut cluster = Cluster::new();
-    let (holder, lease) = (cluster.lease(), cluster.lease());
+    let (holder, lease) = (cluster.lock_lease(), cluster.lock_lease());
     assert_eq!(cluster.acquire(holder, "taken", Slots::Count(1)), Ok(true));
     assert_eq!(cluster.acquire(lease, "taken", Slots::Count(1)), Ok(false));
     for nth in 1..=LOCKS_PER_LEASE_MAX {

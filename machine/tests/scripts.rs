@@ -14,8 +14,6 @@
 
 #![expect(clippy::disallowed_methods, reason = "the scripts are files")]
 
-mod script;
-
 use std::path::Path;
 
 fn run_area(area: &str) {
@@ -28,7 +26,7 @@ fn run_area(area: &str) {
     assert!(!paths.is_empty(), "no scripts in {}", dir.display());
     for path in paths {
         eprintln!("{}", path.display());
-        goldenscript::run(&mut script::Runner::new(), &path).expect("the script runs");
+        goldenscript::run(&mut crate::script::Runner::new(), &path).expect("the script runs");
     }
 }
 

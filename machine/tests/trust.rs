@@ -1,7 +1,5 @@
 //! Credentials and invitations at their limits, and owners that go with what they own. // A2 A5 G9
 
-mod support;
-
 use holdfast_machine::limits::CREDENTIALS_MAX;
 use holdfast_machine::owners::Owned;
 use holdfast_machine::trust::{self, Authority, Command as Trust, Credential, Denial, Role};
@@ -9,7 +7,8 @@ use holdfast_machine::{
     Admission, Command, Entry, LogPosition, Origin, Payload, Reply, Request, Succession, objects,
     sessions,
 };
-use support::{Cluster, NAMESPACE};
+
+use crate::support::{Cluster, NAMESPACE};
 
 fn hash(number: u64) -> trust::SecretHash {
     blake3::hash(&number.to_be_bytes()).into()

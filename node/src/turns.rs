@@ -143,6 +143,7 @@ impl Values {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use holdfast_machine::{Command, Origin, values};
 
     use super::*;
@@ -163,9 +164,9 @@ mod tests {
         turns.take(&request).await.expect("it compares")
     }
 
-    /// Whether a turn comes within half the time for which one is kept.
-    async fn comes(turns: &Turns, session: u64) -> Option<Turn> {
-        runtime::until(runtime::now() + KEPT_MAX / 2, take(turns, session)).await
+    /// The turn, if it is free now. No timer can fire meanwhile, because nothing is awaited.
+    fn comes(turns: &Turns, session: u64) -> Option<Turn> {
+        take(turns, session).now_or_never()
     }
 
     #[tokio::test]
@@ -175,22 +176,25 @@ mod tests {
         assert!(first.permit.is_none(), "nobody has lost yet");
         first.lost();
         take(&turns, 1).await.lost();
-        assert!(comes(&turns, 2).await.is_none(), "the turn is kept for 1");
-        let again = comes(&turns, 1).await.expect("its own");
-        assert!(comes(&turns, 2).await.is_none(), "it is writing");
+        assert!(comes(&turns, 2).is_none(), "the turn is kept for 1");
+        let again = comes(&turns, 1).expect("its own");
+        assert!(comes(&turns, 2).is_none(), "it is writing");
         again.won();
-        comes(&turns, 2).await.expect("it is over").won();
+        comes(&turns, 2).expect("it is over").won();
     }
 
     #[tokio::test]
     async fn who_asks_once_is_not_waited_for_and_who_goes_away_not_for_long() {
         let turns = Turns::default();
         take(&turns, 1).await.lost();
-        comes(&turns, 2).await.expect("1 has not come back").lost();
+        comes(&turns, 2).expect("1 has not come back").lost();
         take(&turns, 1).await.lost();
-        let began = runtime::now();
-        let next = take(&turns, 2).await;
-        assert!(next.permit.is_some() && began.elapsed() < WAIT_MAX, "{:?}", began.elapsed());
+        assert!(comes(&turns, 2).is_none(), "the turn is kept for 1");
+        // The timer of the kept turn starts first, so it fires no later than this one.
+        tokio::task::yield_now().await;
+        runtime::sleep(KEPT_MAX).await;
+        tokio::task::yield_now().await;
+        assert!(comes(&turns, 2).is_some_and(|next| next.permit.is_some()));
     }
 
     #[tokio::test]

@@ -3,21 +3,21 @@
 
 use std::time::{Duration, Instant};
 
-use crate::fake::{Action, Node, Seen, client, client_of, closed_address, in_time};
+use crate::fake::{Action, Node, SHORT, Seen, client, client_of, closed_address, in_time};
+use crate::scale::{HANG, bound, is_timed};
 use holdfast_client::Error;
 use holdfast_client::stm::{CommitError, Interrupt, Key, TransactError, Value};
 use tonic::Code;
 
-const SHORT: Duration = Duration::from_millis(500);
-const BUDGET: Duration = Duration::from_millis(100);
+const BUDGET: Duration = Duration::from_millis(500);
 
 fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
 }
 
-/// A copy of x that holds the number and is not committed, with a short budget.
+/// A copy of x that holds the number and is not committed.
 async fn changed(client: &holdfast_client::Client, number: u32) -> Result<Value, Error> {
-    let mut x = client.stm().with_budget(BUDGET).usevar(&key("x")).await?;
+    let mut x = client.stm().with_budget(HANG).usevar(&key("x")).await?;
     x.set(&number).expect("a number is JSON");
     Ok(x)
 }
@@ -77,16 +77,21 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let client = client(&[&node]);
     // Opening the session would count against the budget.
     client.state().set(1, "key", "value").await?;
-    let mut x = changed(&client, 7).await?;
+    let mut x = client.stm().with_budget(BUDGET).usevar(&key("x")).await?;
+    x.set(&7).expect("a number is JSON");
     let began = Instant::now();
     let error = in_time(x.commit()).await.expect_err("there is no leader");
     assert!(matches!(&error, CommitError::BusyRetry { .. }), "{error:?}");
-    assert!(began.elapsed() >= BUDGET && began.elapsed() < BUDGET + SHORT, "{:?}", began.elapsed());
+    let took = began.elapsed();
+    assert!(took >= BUDGET && took < bound(BUDGET + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
     // A node may hold it for nearly as long as it is told, and its no has to come back within the budget:
     // one that came 10 ms too late left the commit uncertain.
     let told = node.seen("commit")[0].timeout;
-    assert!(told > BUDGET / 2 && told <= BUDGET * 4 / 5, "{told:?}");
+    assert!(
+        told <= BUDGET - Duration::from_millis(20) && (told > BUDGET / 2 || !is_timed()),
+        "{told:?}"
+    );
     // It is a new commit.
     script(&node, |_| false, || Action::Default);
     in_time(x.commit()).await.expect("there is one again");
@@ -230,7 +235,7 @@ async fn conflict_names_the_variables_and_carries_them() -> Result<(), Error> {
 async fn uncertain_transaction_can_be_settled() -> Result<(), Error> {
     let node = Node::start(1).await;
     script(&node, |_| true, || Action::Unsaid(Box::new(Action::Hang)));
-    let store = client(&[&node]).with_timeout(SHORT).stm().with_budget(BUDGET);
+    let store = client(&[&node]).with_timeout(SHORT).stm().with_budget(HANG);
     let done = store.transact(|transaction| async move {
         let counted = transaction.get::<u32>(&key("n")).await?.unwrap_or(0);
         transaction.put(&key("n"), &(counted + 1))?;

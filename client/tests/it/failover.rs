@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::fake::{Action, Node, PATIENCE, client, client_of, closed_address, in_time};
+use crate::fake::{
+    Action, Node, SHORT, client, client_of, closed_address, hedging_client, in_time,
+};
 use holdfast_client::Error;
 
 // G3
@@ -68,8 +70,7 @@ async fn unreachable_node_costs_no_copy() -> Result<(), Error> {
 async fn hung_node_costs_an_attempt_and_not_the_deadline() -> Result<(), Error> {
     let (hung, sound) = (Node::start(1).await, Node::start(2).await);
     hung.script(|seen| if seen.call == "set_state" { Action::Hang } else { Action::Default });
-    let client = client(&[&hung, &sound]);
-    let client = client.with_timeout(10 * PATIENCE);
+    let client = hedging_client(&[&hung, &sound]);
     in_time(client.state().set(1, "key", "value")).await?;
     let (first, second) = (hung.seen("set_state"), sound.seen("set_state"));
     assert_eq!((first.len(), second.len()), (1, 1));
@@ -93,7 +94,7 @@ async fn held_call_is_answered_by_whoever_comes_first() -> Result<(), Error> {
             _ => Action::Default,
         });
     }
-    let client = client(&[&one, &two]);
+    let client = hedging_client(&[&one, &two]);
     let state = client.state();
     let (written, ()) = tokio::join!(in_time(state.set(1, "key", "value")), async {
         one.await_seen("set_state", 1).await;
@@ -107,8 +108,9 @@ async fn held_call_is_answered_by_whoever_comes_first() -> Result<(), Error> {
 #[tokio::test]
 async fn answers_of_another_cluster_are_thrown_away() -> Result<(), Error> {
     let (ours, theirs) = (Node::start(1).await, Node::start(2).await);
-    let client = client(&[&ours, &theirs]).with_timeout(Duration::from_secs(1));
+    let client = client(&[&ours, &theirs]);
     client.state().get(1, "key").await?;
+    let client = client.with_timeout(SHORT);
     theirs.header(|header| header.cluster_id = "another".to_owned());
     let refusal = ours.no_leader();
     ours.script(move |_| Action::fail(refusal.clone()));
@@ -142,14 +144,13 @@ async fn unavailable_names_endpoints_and_reasons() {
 // G11
 #[tokio::test]
 async fn hopeless_endpoints_fail_at_once() {
-    let begun = Instant::now();
     let client = client_of(vec!["localhost".to_owned(), "a b:1".to_owned()]);
-    let error = client.state().get(1, "key").await.expect_err("they are no addresses");
+    let error = in_time(client.state().get(1, "key")).await.expect_err("they are no addresses");
     assert!(error.to_string().contains("\"localhost\" is not of the form host:port"), "{error}");
-    let error = client_of(Vec::new()).state().set(1, "key", "value").await.expect_err("none");
+    let error =
+        in_time(client_of(Vec::new()).state().set(1, "key", "value")).await.expect_err("none");
     assert!(matches!(&error, Error::NotApplied { .. }), "{error:?}");
     assert!(error.to_string().contains("there are no endpoints to try"), "{error}");
-    assert!(begun.elapsed() < client.call_timeout());
 }
 
 #[tokio::test]

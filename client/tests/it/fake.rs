@@ -21,13 +21,14 @@ use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+use crate::scale::HANG;
 use crate::shelf::Shelf;
 
 pub(crate) const CLUSTER: &str = "0192f0c1-2c5e-7000-8000-000000000001";
 /// The id of every object.
 pub(crate) const OBJECT: i64 = 7;
-/// Longest time that a test waits for what must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout of a call that is meant to run into its deadline.
+pub(crate) const SHORT: Duration = Duration::from_secs(1);
 
 /// What a script does with a call.
 pub(crate) enum Action {
@@ -279,19 +280,31 @@ pub(crate) fn status_with(
     Status::with_error_details(code, format!("{reason} said node {}", header.node_id), details)
 }
 
-/// A client of these nodes, with time-outs that suit a test: 10 s for a call, 100 ms before the
-/// second copy.
+/// A client of these nodes that does not take a slow machine for a silent node.
 pub(crate) fn client(nodes: &[&Node]) -> Client {
     client_of(nodes.iter().map(|node| node.address.clone()).collect())
 }
 
 pub(crate) fn client_of(endpoints: Vec<String>) -> Client {
-    Client::connect(ClientConfig {
+    Client::connect(patient(endpoints))
+}
+
+/// A client that soon sends a second copy of a call that a node does not answer.
+pub(crate) fn hedging_client(nodes: &[&Node]) -> Client {
+    let endpoints = nodes.iter().map(|node| node.address.clone()).collect();
+    Client::connect(ClientConfig { attempt_timeout: SHORT / 2, ..patient(endpoints) })
+}
+
+fn patient(endpoints: Vec<String>) -> ClientConfig {
+    // The second copy follows after a quarter of the call's timeout at the latest.
+    ClientConfig {
         endpoints,
-        call_timeout: Duration::from_secs(10),
-        attempt_timeout: Duration::from_millis(100),
+        call_timeout: 4 * HANG,
+        attempt_timeout: HANG,
+        connect_timeout: HANG,
+        keepalive_timeout: HANG,
         ..ClientConfig::default()
-    })
+    }
 }
 
 /// An address where nothing listens.
@@ -306,7 +319,7 @@ pub(crate) fn closed_address() -> String {
 
 /// What must come, within bounds.
 pub(crate) async fn in_time<T>(wait: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, wait).await.expect("it takes too long")
+    tokio::time::timeout(HANG, wait).await.expect("it takes too long")
 }
 
 async fn forward_all(

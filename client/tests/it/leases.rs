@@ -8,7 +8,7 @@ use holdfast_client::{
 };
 use tonic::Code;
 
-const TTL: Duration = Duration::from_millis(500);
+const TTL: Duration = Duration::from_secs(2);
 
 async fn open(client: &Client, ttl: Duration) -> Result<LeaseHolder, Error> {
     match in_time(LeaseHolder::open(client, "master-a", &Instance::random(), ttl)).await? {
@@ -114,7 +114,7 @@ async fn lease_that_the_cluster_has_ended_is_lost_at_once() -> Result<(), Error>
         _ => Action::Default,
     });
     let client = client(&[&node]);
-    let holder = open(&client, Duration::from_secs(3)).await?;
+    let holder = open(&client, Duration::from_secs(6)).await?;
     let end = holder.lost_at();
     assert_eq!(in_time(holder.lost()).await, Loss::Ended);
     assert!(holder.lost_at() < end);
@@ -132,7 +132,7 @@ async fn renewal_survives_a_broken_connection_and_an_election() -> Result<(), Er
         _ => Action::Default,
     });
     let client = client(&[&one, &two]);
-    let holder = open(&client, Duration::from_secs(3)).await?;
+    let holder = open(&client, Duration::from_secs(6)).await?;
     let end = holder.lost_at();
     let moved = async {
         while holder.lost_at() <= end {

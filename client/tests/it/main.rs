@@ -9,6 +9,10 @@ mod other_cluster;
 mod outcomes;
 mod persistence;
 mod pipeline;
+#[path = "../../../cluster-tests/src/scale.rs"]
+#[expect(dead_code, unreachable_pub, reason = "shared with the cluster tests")]
+#[expect(clippy::print_stdout, clippy::unwrap_used, reason = "the same")]
+mod scale;
 mod sessions;
 mod shelf;
 mod uploads;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::fake::{Action, CLUSTER, Gate, Node, OBJECT, PATIENCE, client, in_time};
+use crate::fake::{Action, CLUSTER, Gate, Node, OBJECT, SHORT, client, in_time};
+use crate::scale::HANG;
 use holdfast_client::stm::{Content, Key, Plan};
 use holdfast_client::{Client, Error, Instance, LeaseHolder, Loss, Opened};
 
@@ -51,7 +52,7 @@ async fn client_never_goes_to_the_cluster_that_its_own_was_recovered_from() -> R
     let client = client(&[&node]);
     client.state().get_object_id("name", "class").await?;
     node.replace(&CLUSTER.replace("0192", "0191"));
-    let state = client.with_timeout(Duration::from_millis(300)).state();
+    let state = client.with_timeout(SHORT).state();
     let error = state.get_object_id("name", "class").await.expect_err("an older cluster");
     assert!(error.to_string().contains("belongs to cluster 0191"), "{error}");
     Ok(())
@@ -85,7 +86,7 @@ async fn numbers_of_the_old_cluster_are_refused_until_the_new_one_tells_them() -
 #[tokio::test]
 async fn write_that_may_have_reached_the_old_cluster_is_unknown() -> Result<(), Error> {
     let node = Node::start(1).await;
-    let client = client(&[&node]).with_timeout(PATIENCE);
+    let client = client(&[&node]);
     let state = client.state();
     state.set(OBJECT, "key", "value").await?;
     node.script(|_| Action::Hang);
@@ -148,8 +149,9 @@ async fn lease_is_lost_with_its_cluster() -> Result<(), Error> {
 #[tokio::test]
 async fn cluster_that_may_be_out_of_reach_is_not_left() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
-    let client = client(&[&one, &two, &three]).with_timeout(Duration::from_secs(1));
+    let client = client(&[&one, &two, &three]);
     client.state().get_object_id("name", "class").await?;
+    let client = client.with_timeout(SHORT);
     for silent in [&two, &three] {
         silent.script(|_| Action::Cut);
     }
@@ -159,7 +161,7 @@ async fn cluster_that_may_be_out_of_reach_is_not_left() -> Result<(), Error> {
     // Two of three are enough.
     two.script(|_| Action::Default);
     two.replace(OTHER);
-    let client = client.with_timeout(PATIENCE);
+    let client = client.with_timeout(HANG);
     let moves = async {
         // The third may cut off a copy of the first call, and nobody can tell what became of that.
         while let Err(error) = client.state().get_object_id("name", "class").await {
@@ -210,7 +212,7 @@ async fn endpoint_that_does_not_answer_holds_nobody_up() -> Result<(), Error> {
     silent.script(move |_| Action::Wait(gate.clone(), Box::new(Action::Default)));
     let client = client(&[&one, &silent]).with_timeout(Duration::from_secs(600));
     in_time(client.state().set(OBJECT, "key", "value")).await?;
-    assert_eq!(silent.seen("status").len(), 1);
+    silent.await_seen("status", 1).await;
     in_time(client.state().set(OBJECT, "key", "value")).await?;
     assert_eq!(silent.seen("status").len(), 1, "it is asked once");
     Ok(())

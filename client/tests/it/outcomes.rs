@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::fake::{Action, Gate, Node, client, client_of, closed_address, in_time};
+use crate::fake::{
+    Action, Gate, Node, SHORT, client, client_of, closed_address, hedging_client, in_time,
+};
 use holdfast_client::{Applied, Error};
 use tonic::Code;
-
-const SHORT: Duration = Duration::from_millis(500);
 
 /// Does `action` with copies of `set_state` of the given number, and grants everything else.
 fn nth_copy(node: &Node, nth: usize, mut action: impl FnMut() -> Action + Send + 'static) {
@@ -139,7 +139,7 @@ async fn refusal_waits_for_the_copies_in_the_air() -> Result<(), Error> {
     nth_copy(&one, 0, move || Action::Wait(held.clone(), Box::new(Action::Default)));
     let refusal = two.status(Code::ResourceExhausted, "QUOTA", "no");
     nth_copy(&two, 0, move || Action::fail(refusal.clone()));
-    let client = client(&[&one, &two, &three]);
+    let client = hedging_client(&[&one, &two, &three]);
     let state = client.state();
     let (written, ()) = tokio::join!(in_time(state.set(1, "key", "value")), async {
         two.await_seen("set_state", 1).await;
@@ -168,7 +168,7 @@ fn hedged(one: &Node, two: &Node) -> Gate {
 async fn answer_to_the_first_copy_is_not_enough_beside_a_second() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
     let gate = hedged(&one, &two);
-    let client = client(&[&one, &two, &three]);
+    let client = hedging_client(&[&one, &two, &three]);
     let state = client.state();
     let (written, _) = tokio::join!(in_time(state.set(1, "key", "value")), async {
         two.await_seen("set_state", 1).await;
@@ -192,7 +192,7 @@ async fn answer_to_the_first_copy_alone_leaves_the_outcome_open() {
         ("set_state", _) => Action::Hang,
         _ => Action::Default,
     });
-    let client = client(&[&one, &two]).with_timeout(SHORT);
+    let client = hedging_client(&[&one, &two]).with_timeout(2 * SHORT);
     let state = client.state();
     let (result, _) = tokio::join!(in_time(state.set(1, "key", "value")), async {
         two.await_seen("set_state", 1).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::fake::{Action, Gate, Node, client, in_time};
+use crate::fake::{Action, Gate, Node, SHORT, client, in_time};
 use holdfast_client::Error;
 use tokio::task::JoinSet;
 
@@ -73,11 +73,11 @@ async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
 #[tokio::test]
 async fn session_that_may_have_expired_is_replaced() -> Result<(), Error> {
     let node = Node::start(1).await;
-    // Too old to begin a write after 100 ms less 2 ms and 10 ms.
-    node.grant_session_idle(Duration::from_millis(200));
+    // Too old to begin a write after half of this.
+    node.grant_session_idle(2 * SHORT);
     let client = client(&[&node]);
     in_time(client.state().set(1, "key", "first")).await?;
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    tokio::time::sleep(SHORT).await;
     in_time(client.state().set(1, "key", "second")).await?;
     let contexts: Vec<_> = node.seen("set_state").iter().filter_map(|copy| copy.context).collect();
     assert_eq!((contexts[0].session_id, contexts[0].seq), (100, 1));

@@ -8,7 +8,7 @@ use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Object, Stor
 use holdfast_client::{Applied, ClientConfig};
 use tonic::Code;
 
-use crate::fake::{Node, closed_address, in_time};
+use crate::fake::{Node, SHORT, closed_address, in_time};
 use crate::persistence::contract;
 use crate::shelf::Shelf;
 
@@ -19,7 +19,7 @@ const CHUNK: usize = 512 * KIB;
 pub(crate) async fn cluster() -> (Node, Shelf, ClusterStore) {
     let shelf = Shelf::default();
     let node = Node::start_with(1, Some(shelf.clone())).await;
-    let store = store(vec![node.address.clone()], Duration::from_secs(10));
+    let store = store(vec![node.address.clone()], crate::scale::HANG);
     (node, shelf, store)
 }
 
@@ -153,7 +153,7 @@ async fn nobody_there_is_no_load_error() {
 async fn upload_that_goes_nowhere_is_given_up() {
     let (_node, shelf, _) = cluster().await;
     let node = Node::start_with(2, Some(shelf.clone())).await;
-    let store = store(vec![node.address.clone()], Duration::from_millis(500));
+    let store = store(vec![node.address.clone()], SHORT);
     // So that it has ids and a session.
     in_time(store.save(&Object::new("Small", b"".to_vec()))).await.expect("it is saved");
     shelf.lock().break_after = Some(0);
@@ -167,7 +167,7 @@ async fn upload_that_goes_nowhere_is_given_up() {
 async fn save_that_got_no_ids_was_not_carried_out() {
     let (_node, shelf, _) = cluster().await;
     let node = Node::start_with(2, Some(shelf.clone())).await;
-    let store = store(vec![node.address.clone()], Duration::from_millis(500));
+    let store = store(vec![node.address.clone()], SHORT);
     shelf.lock().is_deaf = true;
     let object = Object::new("Small", b"".to_vec());
     let error = in_time(store.save(&object)).await.expect_err("the lease of ids hangs");

@@ -1,17 +1,15 @@
 //! The scripts of `proto/vectors/outcomes.json`, which the Python client runs, too. // G4, G5
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+use futures::StreamExt as _;
 use holdfast_client::Error;
 use holdfast_proto::v1;
 use serde::Deserialize;
 use tonic::Status;
 
-use crate::fake::{Action, CLUSTER, Node, PATIENCE, client, status_with};
-
-/// The deadline of calls that go on until it has passed.
-const SHORT: Duration = Duration::from_millis(500);
+use crate::fake::{Action, CLUSTER, Node, SHORT, client, status_with};
+use crate::scale::HANG;
 
 #[derive(Deserialize)]
 struct Vectors {
@@ -50,9 +48,8 @@ async fn every_script_ends_in_its_outcome() -> Result<(), serde_json::Error> {
     let Vectors { statuses, scripts } =
         serde_json::from_str(include_str!("../../../proto/vectors/outcomes.json"))?;
     assert!(!scripts.is_empty());
-    for script in scripts {
-        run(script, statuses.clone()).await;
-    }
+    let runs = scripts.into_iter().map(|script| run(script, statuses.clone()));
+    futures::stream::iter(runs).for_each_concurrent(3, |run| run).await;
     Ok(())
 }
 
@@ -67,7 +64,7 @@ async fn run(script: Script, statuses: BTreeMap<String, Said>) {
         "silence" => Action::Hang,
         status => Action::fail(statuses[status].status()),
     });
-    let state = client(&[&node]).with_timeout(copies.map_or(SHORT, |_| PATIENCE)).state();
+    let state = client(&[&node]).with_timeout(copies.map_or(SHORT, |_| HANG)).state();
     let error = match call.as_str() {
         "write" => state.set(1, "key", "value").await.err(),
         _ => state.get(1, "key").await.err(),

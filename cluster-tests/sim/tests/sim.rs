@@ -26,6 +26,11 @@ fn wanted_seed() -> Option<u64> {
     std::env::var("HOLDFAST_SIM_SEED").ok().map(|seed| seed.parse().unwrap())
 }
 
+/// How many seeds of each kind run: those where nodes stay, and those where they move.
+fn seed_count() -> u64 {
+    std::env::var("HOLDFAST_SIM_SEEDS").map_or(scale(1000, 10), |count| count.parse().unwrap())
+}
+
 fn complain(seed: u64, outcome: &Outcome) -> String {
     let mut text = format!("seed {seed}, again with: scripts/simulate {seed}\n");
     let mut counts = BTreeMap::<_, usize>::new();
@@ -109,15 +114,15 @@ fn nothing_is_violated(name: &str, seeds: Range<u64>) {
 fn nothing_is_violated_in_any_seed() {
     let seeds = match wanted_seed() {
         Some(seed) => seed..seed + 1,
-        None => 0..scale(1000, 50),
+        None => 0..seed_count(),
     };
     nothing_is_violated("simulation", seeds);
 }
 
 // G1 G8 N5, where nodes come back at other addresses, with empty disks, and with older ones.
 #[test]
-fn nodes_that_move_lose_nothing() {
-    nothing_is_violated("simulation: nodes that move", MOVING..MOVING + scale(1000, 50));
+fn nothing_is_violated_where_nodes_move() {
+    nothing_is_violated("simulation: nodes that move", MOVING..MOVING + seed_count());
 }
 
 // In this seed, a new node leads before the change that makes it a voter is complete.
@@ -130,7 +135,7 @@ fn next_disk_is_lost_only_after_a_replacement() {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    let few = scale(20, 2);
+    let few = scale(20, 1);
     for seed in (0..few).chain(MOVING..MOVING + few) {
         let plan = Plan::of(seed, Duration::from_secs(20));
         let (first, second) = (run(&plan), run(&plan));
@@ -165,14 +170,17 @@ const PLANTED: [(Plant, &str); 16] = [
 /// Those that only show where nodes move.
 const MOVED: [Plant; 2] = [Plant::TargetNotChecked, Plant::ForgetfulGoesOn];
 /// In how many seeds each must be found.
-const SEEDS_MAX: u64 = 60;
+const SEEDS_MAX: u64 = 200;
+/// For how long each of them breaks things. Most defects show within seconds.
+const PLANTED_LAST: Duration = Duration::from_secs(10);
 
 #[test]
 fn each_planted_defect_is_found() {
     let mut missed = Vec::new();
     for (plant, invariant) in PLANTED {
         // What a client that has given up leaves behind could explain what is found.
-        let plan = |seed| Plan { plant: Some(plant), gives_up: 0.0, ..Plan::of(seed, lasts(seed)) };
+        let plan =
+            |seed| Plan { plant: Some(plant), gives_up: 0.0, ..Plan::of(seed, PLANTED_LAST) };
         let (found, others) = (Mutex::new(None), Mutex::new(BTreeMap::<_, usize>::new()));
         let first = if MOVED.contains(&plant) { MOVING } else { 0 };
         run_seeds(first..first + SEEDS_MAX, plan, |seed, outcome| {

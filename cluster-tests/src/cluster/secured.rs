@@ -6,12 +6,12 @@ use std::sync::{MutexGuard, PoisonError};
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, ClientConfig, Credential};
 
-use super::{Cluster, SETTLE_MAX, STATUS_MAX};
-use crate::{Ended, serve_until_end};
+use super::Cluster;
+use crate::{Ended, HANG, serve_until_end};
 
 pub(super) fn access(credential: Option<Credential>) -> (Option<Credential>, Client) {
     let config =
-        ClientConfig { endpoints: Vec::new(), call_timeout: STATUS_MAX, ..ClientConfig::default() };
+        ClientConfig { endpoints: Vec::new(), call_timeout: HANG, ..ClientConfig::default() };
     (credential.clone(), Client::connect_with(config, credential))
 }
 
@@ -35,8 +35,12 @@ impl Cluster {
         let endpoints = self.endpoints().join(",");
         serve_until_end(
             args,
-            &[("HOLDFAST_ENDPOINTS", &endpoints), ("HOLDFAST_CREDENTIAL", &credential)],
-            SETTLE_MAX,
+            &[
+                ("HOLDFAST_ENDPOINTS", &endpoints),
+                ("HOLDFAST_CREDENTIAL", &credential),
+                crate::PATIENCE,
+            ],
+            HANG,
         )
     }
 

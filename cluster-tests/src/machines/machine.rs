@@ -14,14 +14,13 @@ use super::address;
 use super::leftovers::{self, Dir};
 use super::namespace::Namespace;
 use crate::node::{Ended, NodeProcess, serve_until_end};
+use crate::scale::HANG;
 use crate::wait::wait_for;
 
 /// Where a node serves clients unless told otherwise.
 pub const CLIENT_PORT: u16 = 7480;
 /// Where a node serves other nodes unless told otherwise.
 pub const PEER_PORT: u16 = 7481;
-/// How long a command may take. Far above what it takes: it ends a test that hangs.
-const COMMAND_MAX: Duration = Duration::from_secs(60);
 /// How long a node may take to say how it is.
 const STATUS_MAX: Duration = Duration::from_secs(1);
 
@@ -54,7 +53,11 @@ impl Machine {
         // Keys would hide faults in how nodes tell each other apart. A variable, because the released program
         // has no such flag. Nodes that a shell starts are secured.
         let insecure = vec![("HOLDFAST_INSECURE_NETWORK".to_owned(), "1".to_owned())];
-        let node = NodeProcess::new(Vec::new(), insecure, &dir.join("log"))?;
+        let node = NodeProcess::new(
+            Vec::new(),
+            [insecure, crate::slow_elections()].concat(),
+            &dir.join("log"),
+        )?;
         let (node, address) = (Mutex::new(node), Mutex::new(address));
         Ok(Machine { number, node, address, namespace, site: site.path().to_owned(), dir })
     }
@@ -129,7 +132,7 @@ impl Machine {
     /// If none runs, or it does not end.
     pub async fn stop(&self) -> anyhow::Result<ExitStatus> {
         lock(&self.node).signal(Signal::TERM)?;
-        self.ends(COMMAND_MAX).await
+        self.ends(HANG).await
     }
 
     /// Waits until its node has ended by itself.
@@ -167,8 +170,8 @@ impl Machine {
     /// If it cannot be started, or does not end within a minute.
     pub fn holdfast(&self, args: &[&str]) -> anyhow::Result<Ended> {
         let endpoint = self.endpoint();
-        let env = [("HOLDFAST_ENDPOINTS", endpoint.as_str())];
-        self.namespace.run(|| serve_until_end(args, &env, COMMAND_MAX))
+        let env = [("HOLDFAST_ENDPOINTS", endpoint.as_str()), crate::PATIENCE];
+        self.namespace.run(|| serve_until_end(args, &env, HANG))
     }
 
     /// Pulls the cable out.

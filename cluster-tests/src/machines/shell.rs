@@ -56,8 +56,8 @@ impl Machine {
         }
         // Not a link: other users may not get to where it was built.
         shell.arg(programs::holdfast()?).arg(PROGRAM);
-        shell.args(["--", script]).env("HOME", "/root").stdin(Stdio::null());
-        shell.stdout(out.try_clone()?).stderr(out);
+        shell.args(["--", script]).envs([("HOME", "/root"), crate::PATIENCE]).stdin(Stdio::null());
+        shell.envs(crate::slow_elections()).stdout(out.try_clone()?).stderr(out);
         let status = self.namespace().run(|| shell.status().context("run unshare"))?;
         for pid in self.namespace().processes()? {
             leftovers::note(self.site(), pid)?;

@@ -7,9 +7,9 @@ use holdfast_machine::{
     masters, objects, sessions, stm, values,
 };
 
-use crate::locks;
-use crate::random::Random;
-use crate::stored::Clients;
+use crate::replay::locks;
+use crate::replay::random::Random;
+use crate::replay::stored::Clients;
 
 /// What a log entry is to carry.
 pub(crate) enum Made {
@@ -84,7 +84,7 @@ impl Generator {
         let count = if self.has_many_leases { 12 } else { self.random.below(7) };
         let mut requests: Vec<_> = (0..count).map(|_| self.request(state)).collect();
         if self.random.one_in(20) {
-            requests.push(crate::level::raise(&mut self.random, state.header().level));
+            requests.push(crate::replay::level::raise(&mut self.random, state.header().level));
         }
         Made::Batch(Entry { clock_ms: self.clock_ms, wall_ms, requests })
     }

@@ -3,7 +3,7 @@
 use holdfast_machine::level::{self, Command, Reply};
 use holdfast_machine::{Request, sessions};
 
-use crate::random::Random;
+use crate::replay::random::Random;
 
 /// A request for the next level, or for one that does not follow. Beyond the levels that this build knows a node
 /// stops, so there is none of those.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_machine::locks::{self, Command, Reply, Slots};
 use holdfast_machine::{State, fenced};
 
-use crate::random::Random;
+use crate::replay::random::Random;
 
 /// A lock: its namespace and name.
 pub(crate) type Lock = (String, String);

@@ -8,7 +8,7 @@ use holdfast_machine::{
     creators, fenced, import, limits, masters, values,
 };
 
-use crate::{level, locks, stored, variables};
+use crate::replay::{level, locks, stored, variables};
 
 pub(crate) const NAMESPACES: [&str; 2] = ["default", "other"];
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_machine::objects::{self, Body, Command, Record, Reply, Small, Staged};
 use holdfast_machine::{Applied, Bytes, Hash, Refusal, State, limits};
 
-use crate::random::Random;
+use crate::replay::random::Random;
 
 const NAMESPACES: [&str; 2] = ["default", "other"];
 

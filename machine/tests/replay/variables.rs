@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_machine::{Bytes, Command, Refusal, Request, State, fenced, limits, stm};
 
-use crate::model::NAMESPACES;
+use crate::replay::model::NAMESPACES;
 
 /// A variable: its namespace and key.
 type Key = (String, Bytes);

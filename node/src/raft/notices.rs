@@ -63,6 +63,7 @@ impl Notices {
 
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
+    use futures::FutureExt as _;
     use openraft::entry::RaftEntry as _;
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -104,7 +105,6 @@ mod tests {
 
         notices.hurry(3);
         send(append(3, None));
-        let at_once = runtime::until(runtime::now() + WAIT_MAX / 2, next()).await;
-        assert_eq!(at_once, Some((3, 0)));
+        assert_eq!(next().now_or_never(), Some((3, 0)), "without a timer");
     }
 }

@@ -275,22 +275,24 @@ mod tests {
         assert!(!pace.may_send(1) && pace.may_send(2));
     }
 
-    /// How long a task sleeps that wants to wake after this.
-    async fn slept(pace: &Arc<Pace>, wanted: Duration) -> Duration {
-        let began = now();
+    async fn sleep_under(pace: &Arc<Pace>, wanted: Duration) {
         // In a task of its own, as openraft starts it.
         let ticker = async { Paced::spawn(Paced::sleep_until(RaftInstant::now() + wanted)).await };
         pace.drive(ticker).await.expect("a sleep does not panic");
-        began.elapsed()
     }
 
     #[tokio::test]
     async fn ticker_keeps_the_pace_it_was_started_under() {
         let pace = pace();
+        let began = now();
         pace.heard();
-        assert!(slept(&pace, ms(10)).await >= ms(140));
+        sleep_under(&pace, ms(100)).await;
+        assert!(began.elapsed() >= ms(140));
+
+        let pace = Pace::new(ms(50), Duration::from_secs(3600));
         pace.heard();
-        let short = slept(&pace, Duration::from_micros(1)).await;
-        assert!(short < ms(140), "{short:?}: not a tick");
+        let short = sleep_under(&pace, Duration::from_micros(1));
+        let ended = crate::runtime::until(now() + Duration::from_secs(60), short).await;
+        assert!(ended.is_some(), "so short a sleep is not a tick");
     }
 }

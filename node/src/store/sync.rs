@@ -226,7 +226,7 @@ mod tests {
     use super::*;
     use crate::store::{DataDir, Done, LogStore, StateStore};
 
-    const SOON: Duration = Duration::from_secs(20);
+    const SOON: Duration = Duration::from_secs(60);
     const IN_CHILD: &str = "HOLDFAST_TEST_FAILING_SYNC";
 
     /// A failed sync is for good and for the whole process, so each such test runs in its own.

@@ -255,6 +255,7 @@ impl Received {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
 
     /// What a test waits for must take far less, and what it rules out far more.
     const SHORT: Duration = Duration::from_millis(50);
@@ -281,14 +282,15 @@ mod tests {
     #[tokio::test]
     async fn each_frame_gives_a_receiver_new_time() {
         let (mut frames, taken) = three_frames();
-        let patience = SHORT * 10;
-        let stalls = runtime::spawn(taken.stalls(patience, LONG));
-        let began = runtime::now();
+        let mut stalls = std::pin::pin!(taken.stalls(SHORT, LONG));
         for _ in 0..3 {
-            runtime::sleep(patience / 2).await;
+            assert_eq!(stalls.as_mut().now_or_never(), None);
+            // The time for this frame is over when it is taken, and starts again.
+            runtime::sleep(SHORT).await;
             frames.next().await.expect("a frame");
         }
-        stalls.await.expect("it ends");
-        assert!(began.elapsed() >= patience * 5 / 2, "{:?}", began.elapsed());
+        let began = runtime::now();
+        stalls.await;
+        assert!(began.elapsed() >= SHORT, "{:?}", began.elapsed());
     }
 }

@@ -2,6 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "../../../../cluster-tests/src/scale.rs"]
+#[expect(dead_code, unreachable_pub, reason = "shared with the cluster tests")]
+#[expect(clippy::print_stdout, clippy::unwrap_used, reason = "the same")]
+mod scale;
+
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -15,8 +20,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// Ends a test that hangs.
-const LONG: Duration = Duration::from_secs(10);
+use scale::{HANG, bound};
+
 /// For so long nothing is to come; what is wrongly let through comes within a fraction of it.
 const QUIET: Duration = Duration::from_millis(100);
 
@@ -47,7 +52,7 @@ impl Fixture {
     /// A connection from that node, and the other end of it.
     async fn pair(&self, node: u64) -> (TcpStream, TcpStream) {
         let near = self.dial(host_of(node).unwrap()).await;
-        let (far, _) = timeout(LONG, self.listener.accept()).await.unwrap().unwrap();
+        let (far, _) = timeout(HANG, self.listener.accept()).await.unwrap().unwrap();
         (near, far)
     }
 
@@ -62,7 +67,7 @@ impl Fixture {
 
 async fn arrives(stream: &mut TcpStream, expected: &[u8]) {
     let mut got = vec![0; expected.len()];
-    timeout(LONG, stream.read_exact(&mut got)).await.expect("in time").expect("bytes");
+    timeout(HANG, stream.read_exact(&mut got)).await.expect("in time").expect("bytes");
     assert_eq!(got, expected);
 }
 
@@ -98,7 +103,7 @@ async fn a_connection_that_is_asked_for_during_a_cut_is_made_by_the_heal() {
         let accepted = timeout(QUIET, it.listener.accept()).await;
         assert!(accepted.is_err(), "connected in spite of the cut {from} to {to}");
         it.heal();
-        let (mut far, _) = timeout(LONG, it.listener.accept()).await.unwrap().unwrap();
+        let (mut far, _) = timeout(HANG, it.listener.accept()).await.unwrap().unwrap();
         arrives(&mut far, b"hello").await;
     }
 }
@@ -111,7 +116,7 @@ async fn an_end_does_not_pass_a_cut() {
     drop(near);
     is_quiet(&mut far).await;
     it.heal();
-    assert_eq!(timeout(LONG, far.read(&mut [0])).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(HANG, far.read(&mut [0])).await.unwrap().unwrap(), 0);
 }
 
 #[tokio::test]
@@ -123,7 +128,7 @@ async fn others_and_strangers_are_not_cut_off() {
     arrives(&mut far, b"3").await;
     let mut stranger = it.dial(IpAddr::from([127, 0, 0, 1])).await;
     stranger.write_all(b"s").await.unwrap();
-    let (mut far, _) = timeout(LONG, it.listener.accept()).await.unwrap().unwrap();
+    let (mut far, _) = timeout(HANG, it.listener.accept()).await.unwrap().unwrap();
     arrives(&mut far, b"s").await;
 }
 
@@ -148,7 +153,7 @@ async fn what_a_slow_node_is_sent_comes_late_and_all_of_it() {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     arrives(&mut far, &[b'm'; 20]).await;
-    assert!(begin.elapsed() < 10 * delay, "{:?}", begin.elapsed());
+    assert!(begin.elapsed() < bound(10 * delay), "{:?}", begin.elapsed());
 }
 
 #[tokio::test]
@@ -157,7 +162,7 @@ async fn a_node_that_does_not_listen_ends_the_connection() {
     let Fixture { network, listener, listen } = it;
     drop(listener);
     let mut near = TcpStream::connect(listen).await.unwrap();
-    let read = timeout(LONG, near.read(&mut [0])).await.unwrap();
+    let read = timeout(HANG, near.read(&mut [0])).await.unwrap();
     assert!(matches!(&read, Ok(0)) || read.is_err(), "{read:?}");
     drop(network);
 }
@@ -169,7 +174,7 @@ async fn a_route_that_is_closed_takes_its_connections_and_rules_along() {
     it.cut(1, 2);
     it.network.close(2).unwrap();
     assert!(it.network.rules().is_whole());
-    let read = timeout(LONG, near.read(&mut [0])).await.unwrap();
+    let read = timeout(HANG, near.read(&mut [0])).await.unwrap();
     assert!(matches!(&read, Ok(0)) || read.is_err(), "{read:?}");
     // The port is free again, and can be opened again.
     let target = it.listener.local_addr().unwrap();
@@ -179,7 +184,7 @@ async fn a_route_that_is_closed_takes_its_connections_and_rules_along() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(LONG, opened).await.unwrap();
+    timeout(HANG, opened).await.unwrap();
     let (mut near, mut far) = it.pair(1).await;
     near.write_all(b"again").await.unwrap();
     arrives(&mut far, b"again").await;
@@ -227,13 +232,13 @@ async fn what_is_held_is_bounded_and_none_of_it_is_lost() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(LONG, full).await.expect("it takes in what it may");
+    timeout(HANG, full).await.expect("it takes in what it may");
     is_quiet(&mut far).await;
     assert!(held.load(Ordering::Relaxed) <= HELD_BYTES_MAX);
     assert!(!writer.is_finished(), "its sender has to wait");
     rules.send_replace(Flow::Pass);
     let mut got = vec![0; total];
-    timeout(LONG, far.read_exact(&mut got)).await.expect("in time").unwrap();
+    timeout(HANG, far.read_exact(&mut got)).await.expect("in time").unwrap();
     assert!(got == pattern(total), "bytes that were not sent");
     writer.await.unwrap().unwrap();
     let empty = async {
@@ -241,7 +246,7 @@ async fn what_is_held_is_bounded_and_none_of_it_is_lost() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(LONG, empty).await.expect("nothing is held");
+    timeout(HANG, empty).await.expect("nothing is held");
 }
 
 #[tokio::test]
@@ -252,7 +257,7 @@ async fn patience_ends_a_connection_on_which_something_waits_and_no_other() {
     near.write_all(b"held").await.unwrap();
     let begin = Instant::now();
     for stream in [&mut near, &mut far] {
-        let read = timeout(LONG, stream.read(&mut [0])).await.unwrap();
+        let read = timeout(HANG, stream.read(&mut [0])).await.unwrap();
         assert!(matches!(&read, Ok(0)) || read.is_err(), "{read:?}");
     }
     assert!(begin.elapsed() >= patience - Duration::from_millis(5), "{:?}", begin.elapsed());

@@ -1,9 +1,8 @@
 //! Histories made by hand, good and bad: each bad one is a lie that the search must not believe.
 
-mod make;
-
 use holdfast_history::{Answer, Call, Error, Op, Outcome, Rule, STEPS_MAX, check_key, check_keys};
-use make::{by, create, delete, found, get, lost, set, set_if, unknown, value, written};
+
+use crate::make::{by, create, delete, found, get, lost, set, set_if, unknown, value, written};
 
 fn check(calls: &[Call]) -> Result<u64, Error> {
     let calls: Vec<&Call> = calls.iter().collect();

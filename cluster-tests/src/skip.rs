@@ -1,0 +1,28 @@
+//! Tests that cannot run on this machine.
+
+use std::fs::OpenOptions;
+use std::io::Write as _;
+
+use anyhow::{Context as _, ensure};
+
+/// Ends a test that this machine cannot run: `return skip("a loop mount needs root")`.
+///
+/// The test and the reason are printed, and appended to the file that `HOLDFAST_SKIPS` names.
+///
+/// # Errors
+/// Under `CI=true`, where a skip is a failure.
+pub fn skip(why: &str) -> anyhow::Result<()> {
+    let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
+    ensure!(!is_ci, "{why}; under CI=true no test may be skipped");
+    let thread = std::thread::current();
+    let test = std::env::var("NEXTEST_TEST_NAME");
+    let test = test.as_deref().ok().or(thread.name()).unwrap_or("a test");
+    let line = format!("{test}\t{}\n", why.replace('\n', " "));
+    // `eprint!` would be captured by `cargo test`.
+    write!(std::io::stderr(), "\nSKIPPED {line}")?;
+    let Some(path) = std::env::var_os("HOLDFAST_SKIPS") else { return Ok(()) };
+    let file = OpenOptions::new().create(true).append(true).open(&path);
+    // One write, so that tests that run at the same time do not mix their lines.
+    file.and_then(|mut file| file.write_all(line.as_bytes()))
+        .with_context(|| format!("append to {}", path.display()))
+}

@@ -1,0 +1,14 @@
+//! The tests of the state machine, in one executable.
+
+mod claim_limits;
+mod creator_limits;
+mod imports;
+mod lock_limits;
+mod released;
+mod replay;
+mod script;
+mod scripts;
+mod sessions_limit;
+mod stm_limits;
+mod support;
+mod trust;
