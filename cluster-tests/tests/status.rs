@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::{
-    Ended, HANG, PATIENCE, bound, ports, report, scale, serve_until_end, slow_elections,
-    without_elections,
+    Cluster, Ended, Flow, HANG, Options, PATIENCE, Proxy, bound, ports, report, scale,
+    serve_until_end, slow_elections, without_elections,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -30,6 +30,22 @@ pub(crate) fn verdict(
         }
         ensure!(began.elapsed() < bound(Duration::ZERO), "an unexpected verdict: {ended:?}");
     }
+}
+
+/// The last backup had 100 ms to arrive, and the security was asked at the node's own address.
+#[tokio::test(flavor = "multi_thread")]
+async fn status_is_complete_through_a_slow_proxy() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options { hide_endpoints: true, ..Options::default() }).await?;
+    cluster.succeed(&["backup", &cluster.dir().join("backup").to_string_lossy()])?;
+    let proxy = Proxy::start(&cluster.endpoint(0)).await?;
+    proxy.down(Flow::Delay(Duration::from_millis(120)));
+    let args = ["status", "-o", "json", "--endpoints", &proxy.address()];
+    let is_complete = |ended: &Ended| {
+        let status: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
+        status["security"] == "loopback" && status["last_backup_unix_ms"].is_string()
+    };
+    verdict(|| serve_until_end(&args, &[], HANG), is_complete)?;
+    cluster.finish().await
 }
 
 #[test]
