@@ -18,7 +18,8 @@ use crate::damage::{damage, files, names};
 
 const DISK_BYTES: u64 = 2 << 30;
 const VALUES: usize = 200;
-/// How long the damaged and the late node are by themselves at most: several elections. Slow elections need five times as long.
+/// How long the damaged and the late node are by themselves at most: several elections.
+/// Slow elections need five times as long.
 const ALONE_MAX: Duration = Duration::from_secs(1);
 
 /// Three nodes on one disk, as they were when they ended.
