@@ -17,7 +17,7 @@ use holdfast_network::{Network, Route, Rules, host_of};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::elections::without_elections;
+use crate::elections::{as_flags, slow_elections, without_elections};
 use crate::node::NodeProcess;
 use crate::ports::{self, Port};
 use crate::scale::HANG;
@@ -52,7 +52,7 @@ pub struct Options {
     pub network: bool,
     /// The cluster is secured, and its clients are admins.
     pub secured: bool,
-    /// The nodes have the production election timeouts, for tests that kill, pause or isolate a leader, or
+    /// The nodes have [`slow_elections`], for tests that kill, pause or isolate a leader, or
     /// restart a majority. Such a test must expect an election at any time. Otherwise see [`without_elections`].
     pub elections: bool,
 }
@@ -62,12 +62,6 @@ impl Options {
     #[must_use]
     pub fn electing() -> Options {
         Options { elections: true, ..Options::default() }
-    }
-
-    /// As [`Options::electing`], with [`slow_elections`](crate::slow_elections).
-    #[must_use]
-    pub fn electing_slowly() -> Options {
-        Options { env: crate::slow_elections(), ..Options::electing() }
     }
 }
 
@@ -389,13 +383,13 @@ impl Cluster {
         self.node(index).lock().start_with(args)
     }
 
-    /// As [`Cluster::start_node`], with [`slow_elections`](crate::slow_elections) for this start. A test whose
+    /// As [`Cluster::start_node`], with [`slow_elections`] for this start. A test whose
     /// earlier steps need one leader restarts its nodes with it.
     ///
     /// # Errors
     /// As [`Cluster::start_node`].
     pub fn start_electing(&self, index: usize) -> anyhow::Result<()> {
-        self.start_node_with(index, &crate::as_flags(crate::slow_elections()))
+        self.start_node_with(index, &as_flags(slow_elections()))
     }
 
     /// SIGKILL; returns when the process is gone. Nothing if it does not run.
@@ -600,7 +594,7 @@ impl Cluster {
         let [client, peer, closed]: [Port; 3] =
             ports::reserve(3)?.try_into().expect("three were asked for");
         let log = dir.join(format!("n{id}.log"));
-        let timers = if self.options.elections { Vec::new() } else { without_elections() };
+        let timers = if self.options.elections { slow_elections() } else { without_elections() };
         let env = [timers, self.options.env.clone()].concat();
         let mut process = NodeProcess::new(Vec::new(), env, &log)?;
         if let Some(program) = &self.options.program {

@@ -86,7 +86,7 @@ async fn numbers(client: &Client) -> anyhow::Result<([u64; 4], Id)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let client = cluster.client();
     json(&cluster, "state set poller last 17 --namespace other")?;
     json(&cluster, "stm put alice 100")?;
@@ -137,7 +137,7 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let body = noise(0, 1 << 20);
     let id = store(&cluster.client()).save(&Object::new("Job", body.clone())).await?;
     cluster.written_everywhere().await?;

@@ -174,7 +174,7 @@ async fn joining_at_the_wrong_place_is_explained() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_read_works_without_a_quorum_if_it_is_told_to() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let typed = Typed::at(&cluster);
     typed.prints("state set demo greeting 1", 0)?;
     typed.prints("stm put greeting 1", 0)?;

@@ -25,7 +25,7 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     // Snapshots and purges all the time, so that kills meet them, and nodes that come back need one.
     let args =
         ["--snapshot-every-entries", scale("300", "60"), "--log-keep-entries", scale("50", "10")];
-    let options = Options { args: args.map(str::to_owned).to_vec(), ..Options::electing_slowly() };
+    let options = Options { args: args.map(str::to_owned).to_vec(), ..Options::electing() };
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let object = cluster.client().state().get_object_id("counter", "Test").await?;
     let chaos = Chaos::start(cluster.clone(), KILL_EVERY, DOWN_FOR);

@@ -85,7 +85,7 @@ impl Bed {
         let options = Options {
             args: often.map(str::to_owned).to_vec(),
             data_dirs: Some((1..=3).map(|id| disk.path().join(format!("n{id}"))).collect()),
-            ..Options::electing_slowly()
+            ..Options::electing()
         };
         let cluster = Cluster::start(3, options).await?;
         let (late, client) = (cluster.follower().await?, cluster.client());

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()> {
     let kills = scale(50, timed(5, 3));
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("failover", "Test").await?;
     let mut took = Vec::new();
@@ -43,7 +43,7 @@ async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()>
 // N5 G3
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("frozen", "Test").await?;
     let mut took = Vec::new();
@@ -124,7 +124,7 @@ async fn leader_hands_over_when_told_to_end() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_down_and_up_again() -> anyhow::Result<()> {
     let rounds = scale(10, 2);
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let object = cluster.client().state().get_object_id("all-down", "Test").await?;
     let mut took = Vec::new();
     for round in 0..rounds {

@@ -69,7 +69,7 @@ async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<(
 async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Result<()> {
     // It must outlast an election.
     let grace = Duration::from_secs(timed(4, 10));
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let client = cluster.client();
     let kept = Kept::begin(&client, &client, grace).await?;
     for node in 0..cluster.size() {

@@ -75,7 +75,7 @@ async fn read(mut watch: Watch, mut seen: Seen, last: i64) -> anyhow::Result<See
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> anyhow::Result<()> {
     let rounds = scale(20, 2);
-    let cluster = Arc::new(Cluster::start(3, Options::electing_slowly()).await?);
+    let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
     let client = cluster.client();
     let members = groups(&client).await?;
     let all: Vec<i64> = members.values().flatten().copied().collect();

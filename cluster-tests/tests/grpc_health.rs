@@ -47,7 +47,7 @@ async fn next(watch: &mut Streaming<HealthCheckResponse>) -> anyhow::Result<Serv
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_and_readyz_agree_for_every_service() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let leader = cluster.leader().await?;
     let left = cluster.follower().await?;
     let mut health = health(&cluster, left).await?;

@@ -257,7 +257,7 @@ async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<
 // L1
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let (locks, options) =
         (cluster.client().locks(), LockOptions { ttl: 10 * HANG, ..Default::default() });
     let (mut one, mut all) =
@@ -424,11 +424,9 @@ async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Durat
 // L1 L2 L3
 #[tokio::test(flavor = "multi_thread")]
 async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
-    let cluster = Cluster::start(
-        3,
-        Options { hide_endpoints: true, network: true, ..Options::electing_slowly() },
-    )
-    .await?;
+    let cluster =
+        Cluster::start(3, Options { hide_endpoints: true, network: true, ..Options::electing() })
+            .await?;
     for slots in [1, 5] {
         let notes_at = cluster.dir().join(format!("storm-{slots}"));
         let mut proxies = Vec::new();

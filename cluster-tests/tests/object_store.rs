@@ -222,7 +222,7 @@ async fn store_that_cannot_be_reached_is_made_at_once_and_named() -> anyhow::Res
 #[tokio::test(flavor = "multi_thread")]
 async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()> {
     let outage = scale(Duration::from_secs(20), Duration::from_secs(4));
-    let cluster = Arc::new(Cluster::start(3, Options::electing_slowly()).await?);
+    let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
     let store = store(&cluster, "outage");
     let object = Object::new("Job", vec![7; MIB]);
     let id = store.save(&object).await?;
@@ -287,7 +287,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
 // P3: an upload goes on at another node, from what was answered on.
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_outlives_its_node() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let store = store(&cluster, "upload");
     let object = Object::new("Large", bytes(scale(24, 9) * MIB));
     let mut save = store.save(&object);

@@ -39,7 +39,7 @@ async fn another_leads(cluster: &Cluster, old: usize) -> anyhow::Result<usize> {
 // N5 G1 G2
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result<()> {
-    let cluster = start(Options::electing_slowly()).await?;
+    let cluster = start(Options::electing()).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("partition", "Test").await?;
     let (mut took, mut healed) = (Vec::new(), Vec::new());
@@ -80,7 +80,7 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
 // N5
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {
-    let cluster = start(Options::electing_slowly()).await?;
+    let cluster = start(Options::electing()).await?;
     let (old, cut) = cut_leader(&cluster, Cluster::mute).await?;
     another_leads(&cluster, old).await?;
     report("leader not heard: cut to another leader", format!("{:?}", cut.elapsed()));
@@ -117,7 +117,7 @@ async fn follower_that_is_not_heard_disturbs_nobody() -> anyhow::Result<()> {
 // N5
 #[tokio::test(flavor = "multi_thread")]
 async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
-    let cluster = start(Options::electing_slowly()).await?;
+    let cluster = start(Options::electing()).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("partition", "Test").await?;
     let mut took = Vec::new();
@@ -188,7 +188,7 @@ async fn writes(state: &State, object: i64, key: &str) -> anyhow::Result<Percent
 // G1 G4
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_partitions() -> anyhow::Result<()> {
-    let cluster = start(Options::electing_slowly()).await?;
+    let cluster = start(Options::electing()).await?;
     let clients: Vec<_> = (0..4).map(|nth| cluster.client_on(nth)).collect();
     let writers = Writers::start(&clients, 1).await?;
     for _ in 0..scale(10, 3) {

@@ -151,7 +151,7 @@ impl Bed {
         let options = Options {
             args: args.into_iter().map(str::to_owned).collect(),
             data_dirs: Some(disks.iter().map(|disk| disk.path().join("data")).collect()),
-            ..Options::electing_slowly()
+            ..Options::electing()
         };
         let cluster = Cluster::start(NODES, options).await?;
         let object = cluster.client().state().get_object_id("power", "cut").await?;

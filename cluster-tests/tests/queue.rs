@@ -163,7 +163,7 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
     const CALL_TIMEOUT: Duration = millis(500);
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
     let owner = holder(&client, "owner").await?;

@@ -76,7 +76,7 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
     let run_max = scale(10 * HANG, HANG);
     // With hidden endpoints the clients stay spread over the nodes, so that two thirds of the calls
     // are forwarded.
-    let options = Options { hide_endpoints: true, ..Options::electing_slowly() };
+    let options = Options { hide_endpoints: true, ..Options::electing() };
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let racers = racers(&cluster).await?;
 

@@ -61,7 +61,7 @@ fn start_others(cluster: &Cluster, left: usize) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     for index in 0..3 {
         let names_leader = async || {
             let said = format!("ready: n{} leads in term ", cluster.leader_now().await? + 1);
@@ -107,7 +107,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_lost_its_quorum_is_not_ready() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let (leader, _) = leave_alone(&cluster, Role::Leader).await?;
     let page = wait_for("it is not ready", bound(NOT_READY_WITHIN), || async {
         ready(&cluster, leader).await.ok().filter(|page| page.status == 503)

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 // P1 P3
 #[tokio::test(flavor = "multi_thread")]
 async fn savers_on_a_cluster_whose_leaders_are_killed() -> anyhow::Result<()> {
-    let cluster = Arc::new(Cluster::start(3, Options::electing_slowly()).await?);
+    let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
     let every = scale(Duration::from_secs(3), millis(1_500));
     let chaos = Chaos::start(cluster.clone(), every, millis(500));
     // A fast machine may finish before the first kill.

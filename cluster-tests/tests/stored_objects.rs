@@ -507,7 +507,7 @@ async fn watchers_learn_of_objects() -> anyhow::Result<()> {
 // P3 G5
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_goes_on_over_another_node_when_the_leader_dies() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options::electing_slowly()).await?;
+    let cluster = Cluster::start(3, Options::electing()).await?;
     let leader = cluster.leader().await?;
     let mut callers =
         [Caller::on(&cluster, leader).await?, Caller::on(&cluster, (leader + 1) % 3).await?];

@@ -102,7 +102,7 @@ impl Trouble {
 fn options() -> Options {
     let (every, keep) = scale(("300", "50"), ("50", "10"));
     let args = ["--snapshot-every-entries", every, "--log-keep-entries", keep];
-    Options { args: args.map(str::to_owned).to_vec(), ..Options::electing_slowly() }
+    Options { args: args.map(str::to_owned).to_vec(), ..Options::electing() }
 }
 
 // T2 T3 T4

@@ -30,7 +30,7 @@ async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Res
     const WRITE_EVERY: Duration = millis(100);
     let watchers = scale(1000, 12);
     let kills_min = scale(20, 3);
-    let cluster = Arc::new(Cluster::start(3, Options::electing_slowly()).await?);
+    let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
     let client = cluster.client();
     let object = client.state().get_object_id("watched", "Test").await?;
 

@@ -80,7 +80,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     let (rounds, round) =
         scale((40, Duration::from_secs(15)), (timed(3, 1), Duration::from_secs(12)));
     let seed = seed()?;
-    let options = Options { hide_endpoints: true, network: true, ..Options::electing_slowly() };
+    let options = Options { hide_endpoints: true, network: true, ..Options::electing() };
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let mut faults = Faults::new(cluster.clone(), seed).await?;
     let (mut run, stop) = Run::new(cluster.clone(), "faults", seed, None).await?;

@@ -159,7 +159,7 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
         Ok(std::fs::rename(next, &library)?)
     };
     set_for_new_processes(0)?;
-    let mut options = Options { secured: true, ..Options::electing_slowly() };
+    let mut options = Options { secured: true, ..Options::electing() };
     options.env.push(("LD_PRELOAD".to_owned(), text(&library).to_owned()));
     let cluster = Cluster::start(3, options).await?;
     for offset in [YEAR_S, -YEAR_S] {

@@ -29,8 +29,7 @@ async fn all_refused(cluster: &Cluster, wire: Wire, why: &str) -> anyhow::Result
 #[tokio::test(flavor = "multi_thread")]
 async fn the_peer_port_answers_only_the_key_of_the_member_that_calls() -> anyhow::Result<()> {
     // A removed node may learn of its removal only when it stands for election.
-    let cluster =
-        Cluster::start(3, Options { secured: true, ..Options::electing_slowly() }).await?;
+    let cluster = Cluster::start(3, Options { secured: true, ..Options::electing() }).await?;
     let (port, third) = (cluster.peer_endpoint(1), key_of(&cluster, 2)?);
     let call = async |key: Option<&KeyPair>, node| {
         anyhow::Ok(Wire::tls(&cluster, &port, key).await?.with("holdfast-node", node))
