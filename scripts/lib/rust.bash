@@ -27,5 +27,5 @@ run_tests() {
 
 # All tests that start no cluster.
 run_unit_tests() {
-  if has_nextest; then run_tests -E 'not binary(=cluster)'; else run_tests --lib --bin holdfast --test it; fi
+  if has_nextest; then run_tests --tests -E 'not binary(=cluster)'; else run_tests --lib --bin holdfast --test it; fi
 }

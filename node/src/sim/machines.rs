@@ -145,6 +145,13 @@ impl World {
     /// calls or has ended; with `forms`, it forms the cluster if there is none on its disk.
     pub async fn start(self: &Arc<World>, id: u64, forms: bool) {
         let (ready, is_ready) = oneshot::channel();
+        self.launch(id, forms, ready);
+        // An error means that the process has ended, or was not started.
+        let _ = is_ready.await;
+    }
+
+    /// Not async, so that a node's code is compiled into this crate and not into each caller of `start`.
+    fn launch(self: &Arc<World>, id: u64, forms: bool, ready: oneshot::Sender<()>) {
         let (host, life) = {
             let mut machines = lock(&self.machines);
             let Some(machine) = machines.get_mut(&id).filter(|machine| machine.host.is_none())
@@ -176,8 +183,6 @@ impl World {
                 world.ended(id, &host, end);
             }
         });
-        // Either way nothing more comes of it.
-        let _ = is_ready.await;
     }
 
     /// Ends a machine's process at once. What it had not synced is lost, or not.
