@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_client::Client;
 use holdfast_client::stm::{
     Codec, CommitError, Content, Interrupt, Isolation, Key, Plan, Prefix, Store, TransactError,
-    TransactOptions, Value, Writes,
+    TransactOptions, Transaction, Value, Writes,
 };
 use holdfast_cluster_tests::{Cluster, bound, is_timed, lasting, millis, report, scale, timed};
 use tokio::sync::{Barrier, Notify};
@@ -304,9 +304,17 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
         let runs = race(&clients, isolation, &[], ["z", "z"]).await?;
         ensure!(is_snapshot || runs == 2, "{isolation:?}: {runs} runs of blind writes");
         ensure!(value(&store, "z").await? == Some(1), "{isolation:?}");
-        // A read of another variable fixes the snapshot, which the second write then conflicts with.
-        let runs = race(&clients, isolation, &["unwritten"], ["z", "z"]).await?;
-        ensure!(runs == 2 + u64::from(is_snapshot), "{isolation:?}: {runs} runs of blind writes");
+        // Whether those two conflict depends on timing. But only a write that is compared can be left out as unchanged.
+        let before = store.usevar(&key("z")).await?.version();
+        let options = TransactOptions { isolation, writes: Writes::Changed, timeout: None };
+        let blind =
+            async |transaction: Transaction| Ok::<_, Interrupt>(transaction.put(&key("z"), &1)?);
+        store.transact_with(options, blind).await?;
+        let is_written = store.usevar(&key("z")).await?.version() > before;
+        ensure!(
+            is_written != is_snapshot,
+            "{isolation:?}: a blind write was written: {is_written}"
+        );
     }
     cluster.finish().await
 }
