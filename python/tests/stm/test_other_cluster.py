@@ -13,7 +13,7 @@ from holdfast.stm import (
     Transaction,
 )
 from tests.stm.conftest import begin
-from tests.support.cluster import wait_until, wait_until_disconnected
+from tests.support.cluster import wait_until
 from tests.support.patience import hurried
 from tests.support.place import Place
 from tests.support.proxy import Flow
@@ -30,7 +30,6 @@ def test_copy_of_the_old_cluster_is_out_of_date(place: Place) -> None:
         copies["there"].set(1)
         copies.commit()
         place.replace()
-        wait_until_disconnected(client)
         for key in ("there", "absent"):
             copies[key].set(2)
             with pytest.raises(ClusterReplaced, match="another cluster"):

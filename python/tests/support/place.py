@@ -13,7 +13,7 @@ from typing import Callable
 import pytest
 
 from holdfast import Client
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, wait_until
 from tests.support.hidden import HiddenCluster
 from tests.support.proxy import Proxy
 
@@ -29,6 +29,7 @@ class Place:
         self.new = new.client(namespace=namespace)
         """A client of the new cluster, likewise."""
         self._new = new
+        self._clients: list[Client] = []
 
     @property
     def endpoints(self) -> list[str]:
@@ -37,15 +38,23 @@ class Place:
 
     def client(self, **options: object) -> Client:
         """A client of whichever cluster is there."""
-        return Client(self.endpoints, namespace=self.namespace, **options)
+        self._clients.append(Client(self.endpoints, namespace=self.namespace, **options))
+        return self._clients[-1]
 
     def replace(self, nodes: int = 3) -> None:
-        """The new cluster is there, at the first so many addresses, and the old one nowhere."""
+        """The new cluster is there, at the first so many addresses, and the old one nowhere.
+
+        Returns when the clients know that their connections broke. A write on one of those
+        connections would rightly end as unknown.
+        """
+        pools = [client.engine.runtime.pool for client in self._clients]
+        links = [(one, one.link) for pool in pools for one in pool.in_order() if one.link]
         for proxy in self.proxies[nodes:]:
             proxy.refuse()
         for proxy, address in zip(self.proxies[:nodes], self._new.endpoints):
             proxy.lead_to(address)
             proxy.listen()
+        wait_until(lambda: all(one.link is not link for one, link in links), "the links are gone")
 
     def close(self) -> None:
         """Ends the proxies and the clients."""
