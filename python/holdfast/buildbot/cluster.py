@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+START_S = 4.0
+"""The longest time that a start waits for the cluster, in seconds."""
 DEADLINE_S = 5.0
 """Time-out of most calls, in seconds: longer than an election."""
 BRIEF_S = 1.0

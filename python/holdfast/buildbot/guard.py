@@ -16,12 +16,11 @@ Everything runs on the reactor's thread.
 from __future__ import annotations
 
 import contextlib
-import inspect
 from typing import TYPE_CHECKING, Any, Callable
 
-from buildbot.util import poll as buildbot_poll
 from twisted.internet import defer
 
+from holdfast.buildbot.activity import claim_now, polls_of
 from holdfast.buildbot.claim import ClaimLost, Poll, current, run_in
 from holdfast.buildbot.cluster import is_final
 from holdfast.buildbot.notes import note, note_failure
@@ -109,11 +108,9 @@ class Guard:
 
     def _install(self) -> None:
         service = self.service
-        for name in dir(type(service)):
-            if isinstance(inspect.getattr_static(type(service), name), buildbot_poll._Descriptor):
-                poller = getattr(service, name)
-                self._pollers.append((poller, poller.fn))
-                poller.fn = self._guarded(poller)
+        for poller in polls_of(service):
+            self._pollers.append((poller, poller.fn))
+            poller.fn = self._guarded(poller)
         service.activate = self._activated(service.activate)
         service.stopService = self._stopped(service.stopService)
 
@@ -203,11 +200,3 @@ class Guard:
         service = self.service
         if service.running and not self._is_resting and service._activityPollCall is None:
             service._startActivityPolling()
-
-
-def claim_now(service: ClusteredBuildbotService) -> None:
-    """Lets Buildbot's activity poll of a service run now, not within five minutes."""
-    timer = getattr(service._activityPollCall, "call", None)
-    if timer is not None and timer.active():
-        timer.reset(0)
-    # Without a timer, the service is active, or an activity poll is running.

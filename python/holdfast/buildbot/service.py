@@ -1,13 +1,6 @@
 """The plug-in: ``c['services'] = [util.Holdfast('ci-1:7480,ci-2:7480,ci-3:7480')]``.
 
-Buildbot starts its services before its change sources and schedulers. So when these ask for their
-claims and their state, the plug-in answers. If a reconfiguration adds the plug-in, running change
-sources stop and claim again, in the cluster; if it removes the plug-in, they claim again in the
-master's own database. The same happens when another master appears in that database, or leaves it.
-
-The plug-in replaces ``master.db.changesources``, ``master.db.state``, and both methods called
-``addChange``. It does not replace ``db.masters`` and ``db.schedulers``, because local tables refer
-to their ids. :mod:`.early` wraps two more methods.
+This module checks the settings and starts the layout that they select: :mod:`.separate`.
 """
 
 from __future__ import annotations
@@ -16,29 +9,19 @@ import os
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from buildbot import config
-from buildbot.db.changesources import ChangeSourceAlreadyClaimedError
 from buildbot.util import ComparableMixin
-from buildbot.util.service import BuildbotService, ClusteredBuildbotService
+from buildbot.util.service import BuildbotService
 from twisted.internet import defer
 
 from holdfast._engine.credential import NOT_A_PATH, hide_tokens, is_secret
 from holdfast.buildbot import early
-from holdfast.buildbot.changes import Changes
-from holdfast.buildbot.cluster import BRIEF_S, DEADLINE_S, Cluster, ClusterSettings
-from holdfast.buildbot.database import Database, Use
-from holdfast.buildbot.guard import Guard, claim_now
-from holdfast.buildbot.marks import Marks
-from holdfast.buildbot.notes import note, note_failure
-from holdfast.buildbot.owned_sources import OwnedSources
-from holdfast.buildbot.owned_state import OwnedState
-from holdfast.buildbot.ownership import Ownership
-from holdfast.buildbot.watchdog import Watchdog
+from holdfast.buildbot.cluster import ClusterSettings
+from holdfast.buildbot.notes import note_failure
+from holdfast.buildbot.separate import Separate
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-START_S = 4.0
-"""The longest time that a start waits for the cluster, in seconds."""
 NAME_BYTES_MAX = 1024
 LEASE_MIN_S = 0.5
 LEASE_MAX_S = 86_400.0
@@ -125,267 +108,22 @@ class Holdfast(BuildbotService):
         """Stops the plug-in after the change sources, and releases them."""
         return defer.Deferred.fromCoroutine(self._stop())
 
-    def claim(self, source: str, masterid: int) -> defer.Deferred[None]:
-        """Claims a change source, or queues for it; see :class:`.connectors.Claims`."""
-        return defer.Deferred.fromCoroutine(self._claim(source, masterid))
-
-    def release(self, source: str) -> defer.Deferred[None]:
-        """Releases a change source if it is owned and idle; see :class:`.connectors.Claims`.
-
-        Other calls are ignored: Buildbot also releases the change sources of masters that it
-        considers dead, and its own before it stops their pollers.
-        """
-        return defer.Deferred.fromCoroutine(self._release(source))
-
     def owned(self) -> set[str]:
         """The names of the change sources that this master owns now."""
-        return {claim.source for claim in self._ownership.claims()}
-
-    def granted(self, source: str) -> None:
-        """See :class:`.ownership.Owner`."""
-        if source in self._guards:
-            self._guards[source].push()
-
-    def lost(self, source: str) -> None:
-        """See :class:`.ownership.Owner`."""
-        if source in self._guards:
-            self._guards[source].step_down()
+        return self.layout.owned()
 
     async def _start(self) -> None:
         await super().startService()
-        master = self.master
-        self._guards: dict[str, Guard] = {}
-        self._is_in_place = False
-        self._all_stopped: defer.Deferred[None] | None = None
-        self._patient_until = master.reactor.seconds() + START_S
-        self._cluster = Cluster(self._settings, master)
-        self._ownership = Ownership(self._cluster, self)
-        limit = self._settings.watchdog
-        self._database = Database(master, limit, self._owned_ids, self._database_changed)
-        self._watchdog = Watchdog(master.reactor, limit, self._ownership.abandon_lease)
-        self._adapting: defer.Deferred[None] = defer.succeed(None)
-
-        self._ownership.start()
-        self._watchdog.start()
-        await self._database.look()
-        self._database.start()
-        if self._database.use is Use.OWN:
-            self._ownership.resume()
-            await self._ownership.settled(START_S)
-        else:
-            self._database_changed()
-        await self._take_over()
+        self.layout = Separate(self.master, self._settings)
+        await self.layout.start()
 
     async def _stop(self) -> None:
         try:
-            await self._leave()
+            await self.layout.stop()
         except Exception as error:
-            # Whatever it is, with an error here Buildbot would not come to its end.
+            # An error here would keep Buildbot from stopping.
             note_failure(defer.fail(error), "leaving the cluster")
         await super().stopService()
-
-    async def _leave(self) -> None:
-        self._database.stop()
-        # It may wait for the lock that the caller holds.
-        self._adapting.cancel()
-        if self.master.running:
-            # The plug-in was removed, and the master keeps running.
-            await self._step_back()
-        elif self._guards:
-            # Buildbot stops the change sources at the same time. The connectors stay: other
-            # services may still store state.
-            self._is_in_place = False
-            self._ownership.leave()
-            self._all_stopped = defer.Deferred()
-            await self._all_stopped
-            await self._database.disown()
-        self._watchdog.stop()
-        await self._ownership.stop()
-        self._cluster.close()
-
-    async def _take_over(self) -> None:
-        """Replaces Buildbot's connectors. Running change sources claim again, in the cluster."""
-        master = self.master
-        self._changes = Changes(master)
-        self._sources = OwnedSources(
-            master.db.changesources,
-            self._cluster.client,
-            deadline=BRIEF_S,
-            claims=self,
-            master_name=self._cluster.master_name,
-            owned=self.owned,
-        )
-        self._state = OwnedState(
-            master.db.state,
-            self._cluster.client,
-            deadline=DEADLINE_S,
-            claim_of=self._ownership.claim_of,
-            is_away=lambda: self._ownership.is_away,
-        )
-        running = _running(master.change_svc)
-        for service in running:
-            await _rest(service)
-            if service.active:
-                service.active = False
-                await defer.maybeDeferred(service.deactivate)
-                await service._unclaimService()
-        master.db.changesources = self._sources
-        master.db.state = self._state
-        self._changes.install()
-        self._is_in_place = True
-        for service in running:
-            _wake(service)
-
-    async def _step_back(self) -> None:
-        """Restores Buildbot's connectors. Change sources claim again, in the master's database."""
-        if not self._is_in_place:
-            return
-        master = self.master
-        self._is_in_place = False
-        self._ownership.leave()
-        running = _running(master.change_svc)
-        for service in running:
-            await self._guard(service).rest()
-            await _rest(service)
-            await self._ownership.withdraw(service.name)
-        await self._ownership.suspend()
-        await self._database.disown()
-        master.db.changesources = self._sources.stock
-        master.db.state = self._state.stock
-        self._changes.remove()
-        for guard in self._guards.values():
-            guard.remove()
-        self._guards.clear()
-        for service in running:
-            _wake(service)
-
-    def _database_changed(self) -> None:
-        if self._adapting.called:
-            self._adapting = defer.Deferred.fromCoroutine(self._adapt())
-            note_failure(self._adapting, "doing what the database asks for")
-
-    async def _adapt(self) -> None:
-        """Reacts to the state of the master's database, until it no longer changes."""
-        use = None
-        while use is not self._database.use:
-            use = self._database.use
-            why = self._why_idle(use)
-            if why is not None:
-                note(why)
-                telling = defer.Deferred.fromCoroutine(self._cluster.tell(why))
-                note_failure(telling, "telling why this master owns nothing")
-            if use is Use.OWN:
-                await self._replace_others()
-            if use is Use.UNCLEAR or use is Use.SILENT:
-                await self._ownership.suspend()
-            elif (use is Use.SHARED) is self._is_in_place:
-                # Buildbot's own lock: no change source is added or removed meanwhile.
-                async with self.master.initLock:
-                    await (self._step_back() if self._is_in_place else self._take_over())
-            if use is Use.OWN:
-                self._ownership.resume()
-
-    async def _replace_others(self) -> None:
-        """Takes over the schedulers of masters that no longer use the database.
-
-        Otherwise nobody would build the changes that this master is about to find: Buildbot waits
-        10 minutes before it considers a master dead, and up to 5 before it claims schedulers.
-        """
-        for masterid, name in self._database.crashed.items():
-            note(f"{name} has crashed: this master takes over its schedulers and build requests")
-            await self.master.data.updates.masterStopped(name=name, masterid=masterid)
-        for scheduler in _running(self.master.scheduler_manager):
-            claim_now(scheduler)
-
-    def _why_idle(self, use: Use) -> str | None:
-        others = ", ".join(self._database.others)
-        if use is Use.UNCLEAR:
-            return (
-                f"claims no change source yet: {others} is marked active in this master's "
-                "database, and counts as dead if it does not renew that within a minute"
-            )
-        if use is Use.SHARED:
-            return (
-                f"claims no change source: {others} uses the same database, and Holdfast needs one "
-                "database for each master. Buildbot's own rules decide which master polls"
-            )
-        if use is Use.SILENT:
-            limit = self._settings.watchdog
-            return f"gives up its change sources: its database has not answered for {limit:g} s"
-        return None
-
-    def _owned_ids(self) -> set[int]:
-        """The local ids of the change sources that this master owns."""
-        services = self.master.change_svc.namedServices
-        found = (services[name].serviceid for name in self.owned() if name in services)
-        return {id_ for id_ in found if id_ is not None}
-
-    async def _claim(self, source: str, masterid: int) -> None:
-        service = self.master.change_svc.namedServices.get(source)
-        if not isinstance(service, ClusteredBuildbotService) or masterid != self.master.masterid:
-            # The plug-in could not stop it.
-            what = f"{source} is no change source of this configuration"
-            raise ChangeSourceAlreadyClaimedError(what)
-        # Another master may have started on this database, and poll already.
-        await self._database.look()
-        if not self._is_in_place or self._database.use is Use.SHARED:
-            raise ChangeSourceAlreadyClaimedError(f"{source} is left to Buildbot's own rules")
-        self._guard(service)
-        patience = self._patient_until - self.master.reactor.seconds()
-        if not await self._ownership.claim(source, max(0.0, patience)):
-            raise ChangeSourceAlreadyClaimedError(f"{source} is waited for")
-        note_failure(defer.Deferred.fromCoroutine(self._database.look()), f"owning {source!r}")
-
-    async def _release(self, source: str) -> None:
-        guard = self._guards.get(source)
-        if self._ownership.claim_of(source) is not None and (guard is None or guard.is_idle):
-            await self._ownership.withdraw(source)
-
-    def _guard(self, service: ClusteredBuildbotService) -> Guard:
-        """Returns the guard of a service, and creates it if necessary."""
-        name = service.name
-        guard = self._guards.get(name)
-        if guard is None or guard.service is not service:
-            guard = self._guards[name] = Guard(
-                service,
-                lambda: self._ownership.claim_of(name),
-                lambda: defer.Deferred.fromCoroutine(self._withdraw(service)),
-                Marks(self._cluster, name),
-                self._state,
-            )
-        return guard
-
-    async def _withdraw(self, service: ClusteredBuildbotService) -> None:
-        """Releases a change source that Buildbot has stopped."""
-        guard = self._guards.get(service.name)
-        if guard is None or guard.service is not service:
-            return
-        await self._ownership.withdraw(service.name)
-        guard.remove()
-        del self._guards[service.name]
-        if self._all_stopped is not None and not self._guards:
-            self._all_stopped.callback(None)
-
-
-def _running(manager: Any) -> list[ClusteredBuildbotService]:
-    return [
-        service
-        for service in manager
-        if isinstance(service, ClusteredBuildbotService) and service.running
-    ]
-
-
-async def _rest(service: ClusteredBuildbotService) -> None:
-    """Ends Buildbot's activity poll of a service, and waits for a claim that it is making."""
-    polling = service._stopActivityPolling()
-    if polling is not None:
-        await polling
-
-
-def _wake(service: ClusteredBuildbotService) -> None:
-    """Lets an idle service claim its change source at once."""
-    if service.running and not service.active and service._activityPollCall is None:
-        service._startActivityPolling()
 
 
 early.wrap(Holdfast)

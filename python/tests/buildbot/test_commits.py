@@ -157,7 +157,7 @@ def test_state_of_a_reaction_is_stored_at_once(both):
     owner, _ = both.start().owner()
     body = """
     from holdfast.buildbot.claim import Poll, current
-    plugin = master.service_manager.namedServices['Holdfast']
+    plugin = master.service_manager.namedServices['Holdfast'].layout
     poll = Poll(plugin._ownership.claim_of('git'), plugin._guards['git']._marks)
     async def react(_key, change):
         oid = await master.db.state.getObjectId('reaction', 'tests.Reaction')
@@ -182,7 +182,7 @@ def test_poll_without_its_claim_changes_nothing(both):
     owner, _ = both.start().owner()
     body = """
     from holdfast.buildbot.claim import ClaimLost, Poll, current
-    plugin = master.service_manager.namedServices['Holdfast']
+    plugin = master.service_manager.namedServices['Holdfast'].layout
     [source] = master.change_svc
     claim = plugin._ownership.claim_of('git')
     state = await source.getState('lastRev')

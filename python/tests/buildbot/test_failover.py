@@ -93,7 +93,7 @@ def test_frozen_owner_makes_no_stray_poll(pair):
 def test_frozen_owner_that_is_not_told_makes_no_stray_poll(pair):
     owner, heir = pair.owner()
     owner.forget_log()
-    owner.ask("master.service_manager.namedServices['Holdfast'].lost = lambda source: None")
+    owner.ask("master.service_manager.namedServices['Holdfast'].layout.lost = lambda source: None")
     at = owner.freeze_between_polls()
     pair.wait_poll(at, master=heir)
     woke = owner.signal(signal.SIGCONT)

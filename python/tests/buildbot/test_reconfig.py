@@ -33,6 +33,39 @@ def repository(tmp_path):
     return Repository(tmp_path / "repository")
 
 
+# A stock poll that is stopped early stores an empty lastRev, and the next poll then adds nothing.
+def test_comes_during_a_poll(cluster, site, repository):
+    without = git_source(repository, pollInterval=3600)
+    master = site.master("during-a-poll", without).start().wait_running()
+    try:
+        wait_until(lambda: master.stamps("end"), "stock does not poll")
+        added = repository.commit(2)
+        master.ask("""
+        from twisted.internet import task
+        [source] = master.change_svc
+        run = source._dovccmd
+
+        async def fetch_is_held(command, *args, **kwargs):
+            # Until the plug-in waits for the poll, in one way or another.
+            while command == "fetch" and not source.doPoll._run_complete_deferreds:
+                source.is_held = True
+                await task.deferLater(master.reactor, 0.01)
+            source._dovccmd = run if command == "fetch" else source._dovccmd
+            return await run(command, *args, **kwargs)
+
+        source._dovccmd = fetch_is_held
+        source.force()
+        while not hasattr(source, "is_held"):
+            await task.deferLater(master.reactor, 0.01)
+        """)
+        reconfigure(master, plugin(cluster, "during a poll") + without)
+        master.ask("[source] = master.change_svc; source.force()")
+        wait_until(lambda: len(master.stamps("end")) >= 3, "the plug-in does not poll")
+        assert master.changes() == added
+    finally:
+        master.stop()
+
+
 # B4: by SIGHUP it takes what polls already, and what that has seen; taken out it gives that back.
 def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
     without = git_source(repository, pollInterval=0.5)
