@@ -47,6 +47,8 @@ INSTANCE_FILE = "holdfast-instance"
 MASTER_CLASS = "holdfast.buildbot.Master"
 """Class of the objects in the cluster that describe a master to operators."""
 WHO_KEY = "who"
+STATUS_KEY = "status"
+"""The key of a master's layout, and of what runs on it."""
 IDLE_KEY = "idle"
 """The key of the reason why a master claims no change source; absent if it does."""
 
@@ -61,6 +63,9 @@ class ClusterSettings:
     lease: float = 10.0
     watchdog: float = 60.0
     credential: str | os.PathLike[str] | None = None
+    poll_limit: float | None = None
+    database: str = "separate"
+    build_grace: float = 120.0
 
 
 @dataclass(frozen=True)
@@ -143,6 +148,11 @@ class Cluster:
         found = await self.find_object_id(self.master_name, MASTER_CLASS)
         await self._deferred(self._state.set(found, WHO_KEY, json.dumps(self._me).encode()))
         await self._deferred(self._state.delete(found, IDLE_KEY))
+
+    async def describe(self, status: dict[str, Any]) -> None:
+        """Stores the master's layout, and what runs on it, for operators."""
+        found = await self.find_object_id(self.master_name, MASTER_CLASS)
+        await self._deferred(self._state.set(found, STATUS_KEY, json.dumps(status).encode()))
 
     async def tell(self, why: str) -> None:
         """Stores why the master claims no change source, until :meth:`introduce`."""

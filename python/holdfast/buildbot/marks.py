@@ -86,7 +86,7 @@ class Marks:
 
     def has(self, change: Mapping[str, Any]) -> bool:
         """Whether an owner has already added the change."""
-        return _key(change) in self._keys
+        return key_of(change) in self._keys
 
     async def put(self, poll: Poll, change: Mapping[str, Any]) -> None:
         """Marks a change that was just added; retries for as long as the claim is live.
@@ -94,7 +94,7 @@ class Marks:
         Raises:
             ClaimLost: the claim was lost before the mark was written.
         """
-        key = _key(change)
+        key = key_of(change)
         value = json.dumps(str(change.get("revision"))).encode()
         while True:
             poll.check()
@@ -131,7 +131,8 @@ class Marks:
             self._keys.discard(key)
 
 
-def _key(change: Mapping[str, Any]) -> str:
+def key_of(change: Mapping[str, Any]) -> str:
+    """Returns a hash that is equal whenever the same change is read."""
     told = [change.get(name) for name in IDENTIFYING]
     properties = change.get("properties") or {}
     event = {name: properties[name] for name in properties if name.startswith(EVENT)}

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from twisted.internet import defer
 
 from holdfast.buildbot.claim import ClaimLost
-from holdfast.buildbot.marks import _key
+from holdfast.buildbot.marks import key_of
 from holdfast.buildbot.pollers import _Gerrit
 from holdfast.errors import NotApplied
 
@@ -18,10 +18,10 @@ def test_events_of_one_patch_set_are_several_changes():
         return {"revision": "f00", "properties": properties}
 
     created, comment = change("patchset-created"), change("comment-added")
-    assert _key(created) != _key(comment)
-    assert _key(comment) == _key(change("comment-added", read_at="later"))
+    assert key_of(created) != key_of(comment)
+    assert key_of(comment) == key_of(change("comment-added", read_at="later"))
     # Marks of other change sources are as they were.
-    assert _key({"revision": "f00", "properties": {"pr": 1}}) == _key({"revision": "f00"})
+    assert key_of({"revision": "f00", "properties": {"pr": 1}}) == key_of({"revision": "f00"})
 
 
 def gerrit(error):
