@@ -68,8 +68,10 @@ class Poll:
         self.is_broken = False
         """Whether a change or a state was refused. Pollers that catch the error would store that
         they have seen all changes."""
-        self.added = 0
-        """The number of changes that it has added."""
+        self.failure: str | None = None
+        """Why it is broken, if the cause is on this master, so that another one may do better."""
+        self.found = 0
+        """The number of changes that it has found, and whose marks are not removed yet."""
         self.held: dict[tuple[int, str], Any] = {}
         """The state that it has stored, by object id and key; written when the poll has ended."""
         self.is_partial = False
@@ -81,6 +83,11 @@ class Poll:
     def is_stopping(self) -> bool:
         """Whether Buildbot has asked it to end early."""
         return self._poller is not None and not self._poller.running
+
+    def fail(self, cause: str) -> None:
+        """Breaks the poll: it adds and stores nothing more, and a later one repeats it."""
+        self.is_broken = True
+        self.failure = self.failure or cause
 
     def check(self) -> None:
         """Raises :class:`ClaimLost` unless the poll may continue."""

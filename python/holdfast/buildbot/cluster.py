@@ -25,12 +25,21 @@ from holdfast.lease import LeaseHolder, Loss
 from holdfast.masters import Masters
 from holdfast.state import State
 from holdfast.twisted import deferred_of
-from holdfast.watch import ChangeSourceChanged, ChangeSourceFilter, Watch
+from holdfast.watch import (
+    ChangeSourceChanged,
+    ChangeSourceFilter,
+    StateDeleted,
+    StateFilter,
+    StatePut,
+    Watch,
+)
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 
     from buildbot.master import BuildMaster
+
+    from holdfast.state import Value, Written
 
 T = TypeVar("T")
 
@@ -210,6 +219,42 @@ class Cluster:
     def find_object_id(self, name: str, class_name: str) -> Deferred[int]:
         """Returns the cluster's id of an object, which is created if necessary."""
         return self._deferred(self._state.get_object_id(name, class_name))
+
+    def get_value(self, object_id: int, key: str) -> Deferred[Value | None]:
+        """Reads a value."""
+        return self._deferred(self._state.get(object_id, key))
+
+    def replace_value(
+        self, object_id: int, key: str, value: bytes, revision: int | None
+    ) -> Deferred[Written]:
+        """Writes a value if the key has this revision. 0: it has no value. None: any revision."""
+        return self._deferred(self._state.set(object_id, key, value, if_revision=revision))
+
+    async def follow_values(
+        self, object_id: int, seen: Callable[[str, bytes | None, int], None]
+    ) -> None:
+        """Calls ``seen`` with key, value and revision: for each value, then for each change.
+
+        The value of a deleted key is None.
+
+        Raises:
+            HoldfastError: the watch has ended. The method does not return otherwise.
+        """
+        watch = await self._deferred(Watch.open(self._context, [StateFilter(object_id)], None))
+        try:
+            items = await self._deferred(self._state.list_state(object_id))
+            listed = {item.name: item.mod_revision for item in items}
+            for item in items:
+                seen(item.name, item.value, item.mod_revision)
+            while True:
+                change = await self._deferred(watch.next())
+                event = change.event
+                if isinstance(event, StateDeleted):
+                    seen(event.name, None, change.revision)
+                elif isinstance(event, StatePut) and change.revision > listed.get(event.name, 0):
+                    seen(event.name, event.value, change.revision)
+        finally:
+            watch.close()
 
     def set_value(self, object_id: int, key: str, value: bytes, fence: Fence) -> Deferred[Any]:
         """Writes a value under a fence."""

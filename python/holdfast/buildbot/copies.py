@@ -13,6 +13,9 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Any
 
+from holdfast.buildbot.notes import note
+from holdfast.buildbot.outage import cause_of, is_outage
+
 if TYPE_CHECKING:
     import sqlalchemy as sa
     from buildbot.db.state import StateConnectorComponent
@@ -47,9 +50,24 @@ class Copies:
         return found
 
     async def put(self, objectid: int, key: str, value: Any, write: str) -> None:
-        """Stores a copy of a write; does nothing if that write was copied last."""
+        """Stores a copy of a write; does nothing if that write was copied last.
+
+        During an outage of the database the copy stays out of date, until the next read or write.
+        """
         if self._written.get((objectid, key)) == write:
             return
+        try:
+            await self._put(objectid, key, value, write)
+        except Exception as error:
+            if not is_outage(error):
+                raise
+            note(f"{key!r} is not copied to this master's database: {cause_of(error)}")
+
+    def changed(self, objectid: int, key: str) -> None:
+        """Records that a copy was changed without the cluster."""
+        self._written.pop((objectid, key), None)
+
+    async def _put(self, objectid: int, key: str, value: Any, write: str) -> None:
         copies = await self._stock.getObjectId(*COPIES)
 
         def put(conn: sa.Connection) -> None:

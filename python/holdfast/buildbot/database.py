@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 import sqlalchemy as sa
 from twisted.internet import defer, task
 
-from holdfast.buildbot.notes import note_failure
+from holdfast.buildbot.notes import note, note_failure
+from holdfast.buildbot.outage import cause_of, is_outage
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -84,7 +85,8 @@ class Database:
         """For each active master, by id: in how many looks it has not advanced."""
         self._living: set[int] = set()
         self._looking = defer.DeferredLock()
-        self._waiting: list[defer.Deferred[None]] = []
+        self._is_failing = False
+        self._waiting: list[defer.Deferred[bool]] = []
         """The callers that wait for the next look."""
         self._alarm: Any = None
         self._watching: defer.Deferred[None] | None = None
@@ -103,18 +105,26 @@ class Database:
             self._alarm.cancel()
             self._alarm = None
 
-    async def look(self) -> None:
-        """Looks once, after the call. Calls that arrive during a look share the next one."""
-        waiting: defer.Deferred[None] = defer.Deferred()
+    async def look(self) -> bool:
+        """Looks once, after the call; returns whether the database has answered.
+
+        Calls that arrive during a look share the next one.
+        """
+        waiting: defer.Deferred[bool] = defer.Deferred()
         self._waiting.append(waiting)
         if len(self._waiting) == 1:
             looking = defer.Deferred.fromCoroutine(self._look())
             note_failure(looking, "looking into the database")
-        await waiting
+        return await waiting
 
     async def disown(self) -> None:
-        """Removes this master's claims from Buildbot's table."""
-        await self._master.db.pool.do(self._thd_own, frozenset())
+        """Removes this master's claims from Buildbot's table. An outage is only logged."""
+        try:
+            await self._master.db.pool.do(self._thd_own, frozenset())
+        except Exception as error:
+            if not is_outage(error):
+                raise
+            note(f"claims stay in the database until this master restarts: {cause_of(error)}")
 
     async def _watch(self) -> None:
         while True:
@@ -126,6 +136,7 @@ class Database:
             waiting, self._waiting = self._waiting, []
             if self._alarm is None and self._silence > 0:
                 self._alarm = self._master.reactor.callLater(self._silence, self._fall_silent)
+            has_answered = False
             try:
                 masters = await self._master.db.pool.do(self._thd_look)
                 if self._alarm is not None:
@@ -134,9 +145,19 @@ class Database:
                 self._judge(masters)
                 if self.use is Use.OWN:
                     await self._master.db.pool.do(self._thd_own, frozenset(self._owned()))
+                has_answered = True
+                if self._is_failing:
+                    note("the database answers again")
+                self._is_failing = False
+            except Exception as error:
+                if not is_outage(error):
+                    raise
+                if not self._is_failing:
+                    note(f"the database does not answer: {cause_of(error)}")
+                self._is_failing = True
             finally:
                 for one in waiting:
-                    one.callback(None)
+                    one.callback(has_answered)
 
     def _fall_silent(self) -> None:
         self._alarm = None

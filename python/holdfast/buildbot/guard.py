@@ -9,6 +9,10 @@ Buildbot claims a change source once and never checks the claim again (see
   source polls at once. The guard never calls the activity poll itself, because two at a time would
   activate the change source twice.
 - When Buildbot stops the change source, the claim is released, or the master leaves the queue.
+- When a poll fails on this master, or exceeds ``poll_limit``, the claim is given up. The master
+  claims again when the poll has ended and a pause has passed, so it continues if no other does.
+- A poll that hangs is cancelled: after ten times ``poll_limit``, or when it is overdue and keeps
+  the change source from stopping.
 
 Everything runs on the reactor's thread.
 """
@@ -22,8 +26,9 @@ from twisted.internet import defer
 
 from holdfast.buildbot.activity import claim_now, polls_of
 from holdfast.buildbot.claim import ClaimLost, Poll, current, run_in
-from holdfast.buildbot.cluster import is_final
+from holdfast.buildbot.cluster import RETRY_S, is_final
 from holdfast.buildbot.notes import note, note_failure
+from holdfast.buildbot.outage import PAUSE_S, cause_of, is_outage
 from holdfast.buildbot.pollers import poller_of
 from holdfast.errors import HoldfastError
 
@@ -33,6 +38,13 @@ if TYPE_CHECKING:
     from holdfast.buildbot.claim import Claim
     from holdfast.buildbot.marks import Marks
     from holdfast.buildbot.owned_state import OwnedState
+    from holdfast.buildbot.poll_times import PollTimes
+
+PAUSE_MAX_S = 60.0
+"""The pause before the next claim doubles with each failed poll, up to so many seconds."""
+LIMITS_MAX = 10
+"""A poll is cancelled when it has run so many times ``poll_limit``. Until then it may finish a
+first clone, which the next poll can use."""
 
 
 class Guard:
@@ -42,6 +54,8 @@ class Guard:
         service: the change source.
         claim_of: returns its live claim, or None; reads the clock.
         withdraw: called when Buildbot has stopped the service, to release the claim.
+        give_up: releases the claim, or leaves the queue, while the service runs.
+        times: times the polls.
         marks: the marks of the changes that its polls have added.
         state: writes the state that a poll has stored, when the poll has ended.
     """
@@ -51,12 +65,16 @@ class Guard:
         service: ClusteredBuildbotService,
         claim_of: Callable[[], Claim | None],
         withdraw: Callable[[], defer.Deferred[None]],
+        give_up: Callable[[], None],
+        times: PollTimes,
         marks: Marks,
         state: OwnedState,
     ) -> None:
         self.service = service
         self._claim_of = claim_of
         self._withdraw = withdraw
+        self._give_up = give_up
+        self._times = times
         self._marks = marks
         self._state = state
         self._poller = poller_of(service)
@@ -64,6 +82,10 @@ class Guard:
         self._is_resting = False
         self._stepping_down: defer.Deferred[None] | None = None
         self._pollers: list[tuple[Any, Callable[[Any], Any]]] = []
+        self._running: set[_Running] = set()
+        self._pause = 0.0
+        """The pause before the next claim, in seconds; 0 unless the last poll has failed."""
+        self._claim_timer: Any = None
         self._install()
 
     @property
@@ -75,6 +97,11 @@ class Guard:
         """Lets Buildbot's activity poll run now, because the claim was granted."""
         self._is_pushed = True
         claim_now(self.service)
+
+    def claim_later(self, seconds: float) -> None:
+        """Lets the change source claim after a pause. Buildbot would wait for five minutes."""
+        self._cancel_claim()
+        self._claim_timer = self.service.master.reactor.callLater(seconds, self._claim_again)
 
     def step_down(self) -> defer.Deferred[None]:
         """Deactivates the change source, which then claims again.
@@ -94,11 +121,12 @@ class Guard:
 
     def rest(self) -> defer.Deferred[None]:
         """Deactivates the change source, which does not claim again by itself."""
-        self._is_resting = True
+        self._wind_down()
         return self.step_down()
 
     def remove(self) -> None:
         """Restores the service."""
+        self._cancel_claim()
         for poller, function in self._pollers:
             poller.fn = function
         self._pollers = []
@@ -128,17 +156,45 @@ class Guard:
                 return
             if not claim.is_live():
                 return
-            await self._run(Poll(claim, self._marks, poller), function, instance)
+            await self._timed(Poll(claim, self._marks, poller), function, instance)
 
         return lambda instance: defer.Deferred.fromCoroutine(poll(instance))
+
+    async def _timed(self, poll: Poll, function: Callable[[Any], Any], instance: Any) -> None:
+        running = _Running(self.service, poll)
+
+        async def run() -> None:
+            await self._run(poll, running.start, function, instance)
+            if poll.is_broken:
+                # It does not count as finished.
+                raise ClaimLost(poll.claim.source)
+            self._pause = 0.0
+            await self._marks.settle(poll)
+
+        def overdue() -> None:
+            poll.is_broken = True
+            if not self._is_resting:
+                running.cancel_after(LIMITS_MAX * self._times.limit)
+            self._hand_over()
+
+        self._running.add(running)
+        if self._is_resting:
+            running.cancel_after(self._times.limit)
+        try:
+            with contextlib.suppress(ClaimLost):
+                await self._times.timed(self.service, run, overdue)
+        finally:
+            self._running.discard(running)
+            running.end()
 
     def _activated(self, activate: Callable[[], Any]) -> Callable[[], Any]:
         async def activated() -> None:
             claim = self._claim_of()
             if claim is not None:
+                poll = Poll(claim, self._marks)
                 try:
                     # Only the owner may store state, also when it starts.
-                    await self._run(Poll(claim, self._marks), self._activate, activate)
+                    await self._run(poll, self._activate, activate)
                 except HoldfastError as error:
                     if is_final(error) and not isinstance(error, ClaimLost):
                         raise
@@ -146,6 +202,10 @@ class Guard:
                     note(f"{self.service.name!r} is not activated yet: {error}")
                     self.step_down()
                     return
+                if poll.is_broken:
+                    return
+                if poll.found:
+                    await self._marks.settle(poll)
             if self._is_pushed and hasattr(self.service, "force"):
                 self.service.force()
             self._is_pushed = False
@@ -158,23 +218,45 @@ class Guard:
 
     async def _run(self, poll: Poll, function: Callable[..., Any], *args: Any) -> None:
         """Runs a poll, and then writes the state that it has stored."""
-        await run_in(current, poll, function, *args)
         try:
+            await run_in(current, poll, function, *args)
             if not poll.is_broken:
                 await run_in(current, poll, self._poller.polled)
+            if not poll.is_broken:
                 poll.is_over = True
                 await run_in(current, poll, self._state.store_held, poll)
         except ClaimLost:
             poll.is_broken = True
-        if poll.is_broken:
-            # The poller remembers changes that were refused. It reads its state again when it is
-            # activated again.
+        except Exception as error:
+            if is_outage(error):
+                poll.fail(f"the database has failed: {cause_of(error)}")
+            elif not poll.is_broken:
+                raise
+            elif not isinstance(error, defer.CancelledError):
+                note_failure(defer.fail(error), f"polling {self.service.name!r}")
+        # A broken poller remembers changes that were not added. It reads its state again when it is
+        # activated again.
+        if poll.failure is not None:
+            note(f"{self.service.name!r} is given up, and its poll is repeated: {poll.failure}")
+            self._hand_over()
+        elif poll.is_broken:
             self.step_down()
-        else:
-            await self._marks.settle(poll)
+
+    def _hand_over(self) -> None:
+        """Gives up the claim at once; the change source claims again after a pause."""
+        self._pause = min(max(PAUSE_S, 2 * self._pause), PAUSE_MAX_S)
+        self._give_up()
+        self.step_down()
+
+    def _wind_down(self) -> None:
+        """Ends all claiming, and bounds the time for which a poll delays the deactivation."""
+        self._is_resting = True
+        for running in self._running:
+            running.cancel_after(self._times.limit)
 
     def _stopped(self, stop: Callable[[], Any]) -> Callable[[], Any]:
         async def stopped() -> None:
+            self._wind_down()
             if self._stepping_down is not None:
                 await self.step_down()
             try:
@@ -197,6 +279,62 @@ class Guard:
 
     def _stepped_down(self, _result: Any) -> None:
         self._stepping_down = None
+        self._marks.forget()
+        if self._pause:
+            self.claim_later(self._pause)
+        else:
+            self._claim_again()
+
+    def _claim_again(self) -> None:
         service = self.service
-        if service.running and not self._is_resting and service._activityPollCall is None:
+        if self._is_resting or not service.running or not self.is_idle:
+            return
+        if service._activityPollCall is None:
             service._startActivityPolling()
+        elif service._activityPollCall.call is None:
+            # An activity poll is running, and may fail.
+            self.claim_later(RETRY_S)
+        else:
+            claim_now(service)
+
+    def _cancel_claim(self) -> None:
+        if self._claim_timer is not None and self._claim_timer.active():
+            self._claim_timer.cancel()
+
+
+class _Running:
+    """A poll that runs, and can be cancelled."""
+
+    def __init__(self, service: ClusteredBuildbotService, poll: Poll) -> None:
+        self._name = service.name
+        self._reactor = service.master.reactor
+        self._poll = poll
+        self._began = self._reactor.seconds()
+        self._polling: defer.Deferred[Any] | None = None
+        self._timer: Any = None
+        self._is_cancelled = False
+
+    def start(self, function: Callable[[Any], Any], instance: Any) -> defer.Deferred[Any]:
+        self._polling = defer.maybeDeferred(function, instance)
+        return self._polling
+
+    def cancel_after(self, seconds: float) -> None:
+        """Cancels the poll when it has run for so long."""
+        self.end()
+        left = max(0.0, self._began + seconds - self._reactor.seconds())
+        self._timer = self._reactor.callLater(left, self._cancel)
+
+    def end(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    def _cancel(self) -> None:
+        if not self._is_cancelled:
+            took = self._reactor.seconds() - self._began
+            note(f"{self._name!r}: cancelling its poll after {took:.0f} s")
+        self._is_cancelled = True
+        self._poll.is_broken = True
+        # The poller may catch the error, and hang in its next step.
+        self._timer = self._reactor.callLater(PAUSE_S, self._cancel)
+        if self._polling is not None:
+            self._polling.cancel()

@@ -2,10 +2,14 @@
 
 A poller adds the changes that it has found, and its progress is stored when the poll has ended. If
 the master dies in between, the next owner finds the same changes again. So each change is marked in
-the cluster as soon as it is added, and a marked change is not added again. When the progress is
-stored, the marks are removed.
+the cluster as soon as it is added, and the marks are removed when the poll is complete.
 
-Only one change may be added twice: the one that was added but not yet marked.
+Invariants:
+
+- Only *inherited* marks suppress a change: those that an interrupted poll has left. A change that a
+  poller reports again for any other reason is added again, as in Buildbot.
+- A mark suppresses one change. A poll that adds equal changes leaves a mark for each.
+- Only one change may be added twice: the one that was added but not yet marked.
 
 The marks of a change source are state of a separate object, with one key for each change: a hash of
 the poller's description of the change. They are written and removed under the fence of the claim.
@@ -15,6 +19,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet import task
@@ -56,6 +61,11 @@ IDENTIFYING = (
 function, nor most properties, which may contain the time of reading."""
 EVENT = "event."
 """Properties that begin so are those of an event in Gerrit, of which one change has several."""
+IDLE_POLLS_MAX = 10
+"""Inherited marks are removed after so many polls that have found and stored nothing. Such a poll
+may have failed, and Buildbot does not tell."""
+ATTEMPTS_MAX = 3
+"""A change that fails so often, and not for an outage of the database, is skipped."""
 
 
 class Marks:
@@ -67,11 +77,18 @@ class Marks:
         self._claim: Claim | None = None
         self._object_id = 0
         self._keys: set[str] = set()
+        """The marks in the cluster."""
+        self._inherited: set[str] = set()
+        self._found: Counter[str] = Counter()
+        """How often each change was found since the last complete poll."""
+        self._idle_polls = 0
+        self._failing = ("", 0)
+        """The mark of the change that has failed last, and how often it has."""
         self.has_state = False
         """Whether the change source uses state in the cluster."""
 
     async def load(self, claim: Claim) -> None:
-        """Reads the marks of earlier owners, once for each claim.
+        """Reads the marks of earlier owners, once for each claim and after :meth:`forget`.
 
         Raises:
             HoldfastError: the cluster cannot be read, so the poll must not start.
@@ -81,20 +98,41 @@ class Marks:
         self._object_id = await self._cluster.find_object_id(self._source, CLASS_NAME)
         self._keys = set(await self._cluster.list_keys(self._object_id))
         self._claim = claim
+        self._inherited = set(self._keys)
+        self._found.clear()
+        self._idle_polls = 0
         if self._keys:
             note(f"{self._source!r}: the last owner has already added {len(self._keys)} changes")
 
-    def has(self, change: Mapping[str, Any]) -> bool:
-        """Whether an owner has already added the change."""
-        return key_of(change) in self._keys
+    def forget(self) -> None:
+        """Makes the present marks count as inherited, because the poller starts anew."""
+        self._claim = None
 
-    async def put(self, poll: Poll, change: Mapping[str, Any]) -> None:
+    def next_key(self, change: Mapping[str, Any]) -> str:
+        """Counts a change that was found, and returns the key of its mark.
+
+        Call it before the change is added, because Buildbot alters its properties.
+        """
+        key = key_of(change)
+        self._found[key] += 1
+        return key if self._found[key] == 1 else f"{key}-{self._found[key]}"
+
+    def is_inherited(self, key: str) -> bool:
+        """Whether an interrupted poll has already added the change."""
+        return key in self._inherited
+
+    def is_hopeless(self, key: str) -> bool:
+        """Counts a failure to add a change; returns whether to skip the change."""
+        failures = self._failing[1] + 1 if self._failing[0] == key else 1
+        self._failing = (key, failures)
+        return failures >= ATTEMPTS_MAX
+
+    async def put(self, poll: Poll, key: str, change: Mapping[str, Any]) -> None:
         """Marks a change that was just added; retries for as long as the claim is live.
 
         Raises:
             ClaimLost: the claim was lost before the mark was written.
         """
-        key = key_of(change)
         value = json.dumps(str(change.get("revision"))).encode()
         while True:
             poll.check()
@@ -114,13 +152,20 @@ class Marks:
                 return
 
     async def settle(self, poll: Poll) -> None:
-        """Removes the marks after a poll whose progress is stored.
-
-        Marks of pollers that store no state are removed after each poll that has added changes.
-        """
-        has_stored = poll.held and not poll.is_partial
-        if not has_stored and (self.has_state or not poll.added):
+        """Removes the marks after a poll of which nothing was refused, unless it is partial."""
+        if poll.is_partial:
             return
+        self._idle_polls += 1
+        if poll.found or poll.held or not self._inherited or self._idle_polls >= IDLE_POLLS_MAX:
+            await self.clear(poll)
+
+    async def clear(self, poll: Poll) -> None:
+        """Removes the marks, because the poller's progress covers their changes."""
+        if self._claim is not poll.claim:
+            return
+        poll.found = 0
+        self._inherited.clear()
+        self._found.clear()
         for key in sorted(self._keys):
             try:
                 await self._cluster.delete_value(self._object_id, key, poll.claim.fence)
@@ -138,5 +183,8 @@ def key_of(change: Mapping[str, Any]) -> str:
     event = {name: properties[name] for name in properties if name.startswith(EVENT)}
     if event:
         told.append(event)
+    elif properties and change.get("revision") is None:
+        # Nothing else may tell such changes apart.
+        told.append(properties)
     text = json.dumps(told, sort_keys=True, default=str)
     return hashlib.blake2b(text.encode(), digest_size=16).hexdigest()

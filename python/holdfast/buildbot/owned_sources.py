@@ -55,6 +55,13 @@ class OwnedSources(ChangeSourcesConnector):
             source.masterid = masterid
         return found
 
+    async def _name(self, changesourceid: int) -> str | None:
+        # Without a query, so that the plug-in sees each claim, also while the database is away.
+        for service in self.master.change_svc:
+            if getattr(service, "serviceid", None) == changesourceid:
+                return str(service.name)
+        return await super()._name(changesourceid)
+
     async def _owners(self) -> dict[str, str | None]:
         owners: dict[str, str | None] = {}
         try:

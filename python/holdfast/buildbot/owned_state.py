@@ -8,7 +8,9 @@ The kind of an object decides where its state is:
   another name, as the pollers of pull requests do.
 - *All other* state is in the cluster, shared by all masters.
 
-The master's own database has a copy of the state in the cluster; see :mod:`.copies`.
+The master's own database has a copy of the state in the cluster; see :mod:`.copies`. While
+the cluster does not answer, all code except polls uses the copies. A copy that is changed meanwhile
+is written to the cluster later, unless another master has changed the value.
 
 State that a poll stores is written when the poll has ended. Some pollers store that they have seen
 a change before they add it. If that were written at once, and the owner stopped in between, the
@@ -21,15 +23,16 @@ import json
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
-from twisted.internet import task
+from twisted.internet import defer, task
 
 from holdfast._wire import state_pb2 as wire
 from holdfast.buildbot.claim import ClaimLost, current
-from holdfast.buildbot.cluster import is_final, pause_after
+from holdfast.buildbot.cluster import BRIEF_S, is_final, pause_after
 from holdfast.buildbot.connectors import StateConnector
 from holdfast.buildbot.connectors.state import decoded, encoded
 from holdfast.buildbot.copies import ABSENT, Copies
-from holdfast.buildbot.notes import note
+from holdfast.buildbot.notes import note, note_failure
+from holdfast.buildbot.outage import is_outage
 from holdfast.errors import (
     HoldfastError,
     LeaseLost,
@@ -79,6 +82,18 @@ class OwnedState(StateConnector):
         self._copies = Copies(stock)
         self._begun: set[tuple[int, str]] = set()
         """The values that were compared with their copies, by object id and key."""
+        self._unsent: set[tuple[int, str]] = set()
+        """The copies that were changed without the cluster."""
+        self._sending: defer.Deferred[None] | None = None
+        self._noted: set[tuple[str, str]] = set()
+        """The objects whose use without the cluster is logged, in this outage."""
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Stops writing changed copies. After a restart, each is written when it is next read."""
+        self._is_stopped = True
+        if self._sending is not None:
+            self._sending.cancel()
 
     def is_local(self, found: NamedObject, key: str) -> bool:
         """See :meth:`StateConnector.is_local`."""
@@ -133,8 +148,16 @@ class OwnedState(StateConnector):
             poll.marks.has_state = True
             if (objectid, key) in poll.held:
                 return poll.held[objectid, key]
+
+        def may_use_copy() -> bool:
+            source = self._source(found)
+            # An owner may replace the value, and must not start from one that is out of date.
+            is_owner = source is not None and self._claim_of(source) is not None
+            return poll is None and (not is_owner or (objectid, key) in self._begun)
+
         value = await self._or_here(
             found,
+            may_use_copy,
             lambda: self._standing(found, objectid, key),
             lambda: self.stock.getState(objectid, key, ABSENT),
         )
@@ -165,10 +188,19 @@ class OwnedState(StateConnector):
 
         async def set_here() -> Any:
             await self.stock.setState(objectid, key, value)
-            self._begun.discard((objectid, key))
+            self._changed_here(objectid, key)
             return value
 
-        return await self._or_here(found, lambda: self._store(objectid, key, value), set_here)
+        stands = await self._or_here(
+            found,
+            lambda: self._source(found) is None,
+            lambda: self._store(objectid, key, value),
+            set_here,
+        )
+        if poll is not None and poll.is_over and poll.found:
+            # A change source that listens has stored its progress.
+            await poll.marks.clear(poll)
+        return stands
 
     async def _create(self, objectid: int, key: str, create: Callable[[], Any]) -> Any:
         found = await self._objects.get(objectid)
@@ -185,31 +217,66 @@ class OwnedState(StateConnector):
 
         async def create_here() -> Any:
             value = await self.stock.atomicCreateState(objectid, key, create)
-            self._begun.discard((objectid, key))
+            self._changed_here(objectid, key)
             return value
 
-        return await self._or_here(found, create_there, create_here)
+        # Only the cluster can create a value once for all masters. But Buildbot must start, stop
+        # and reconfigure without it.
+        has_copy = await self.stock.getState(objectid, key, None) is not None
+
+        def may_use_copy() -> bool:
+            return self._source(found) is None and (has_copy or self.master.initLock.locked)
+
+        return await self._or_here(found, may_use_copy, create_there, create_here)
 
     async def _or_here(
         self,
         found: NamedObject,
+        may_use_copy: Callable[[], bool],
         there: Callable[[], Awaitable[T]],
         here: Callable[[], Awaitable[T]],
     ) -> T:
-        """Uses the cluster, or the master's own database if Buildbot must not wait.
-
-        Buildbot must start, stop and reconfigure without the cluster. A value that is then stored
-        in the master's database is treated as one that was changed without the plug-in.
-        """
-        is_waited_for = self.master.initLock.locked and self._source(found) is None
-        if not (is_waited_for and self._is_away()):
+        """Uses the cluster; if it does not answer, the master's own database, where allowed."""
+        name = (found.name, found.class_name)
+        if not (self._is_away() and may_use_copy()):
             try:
-                return await there()
+                value = await there()
             except HoldfastError as error:
-                if is_final(error) or not is_waited_for:
+                if is_final(error) or not may_use_copy():
                     raise
-        note(f"the state of {found.name!r} ({found.class_name}) is used without the cluster")
+            else:
+                self._noted.discard(name)
+                return value
+        if name not in self._noted:
+            self._noted.add(name)
+            note(f"the state of {found.name!r} ({found.class_name}) is used without the cluster")
         return await here()
+
+    def _changed_here(self, objectid: int, key: str) -> None:
+        """Treats a value as one that was changed without the plug-in, and writes it later."""
+        self._begun.discard((objectid, key))
+        self._copies.changed(objectid, key)
+        self._unsent.add((objectid, key))
+        if not self._is_stopped and (self._sending is None or self._sending.called):
+            self._sending = defer.Deferred.fromCoroutine(self._send())
+            note_failure(self._sending, "copying state to the cluster")
+
+    async def _send(self) -> None:
+        """Writes the changed copies when the cluster answers again."""
+        while self._unsent:
+            await task.deferLater(self.master.reactor, BRIEF_S)
+            while self._unsent and not self._is_away():
+                objectid, key = self._unsent.pop()
+                try:
+                    await self._standing(await self._objects.get(objectid), objectid, key)
+                except Exception as error:
+                    if isinstance(error, HoldfastError) and is_final(error):
+                        note(f"{key!r} is not copied to the cluster: {error}")
+                    elif isinstance(error, HoldfastError) or is_outage(error):
+                        self._unsent.add((objectid, key))
+                        break
+                    else:
+                        raise
 
     async def _standing(self, found: NamedObject, objectid: int, key: str) -> Any:
         """Returns the current value of a key, or ABSENT."""

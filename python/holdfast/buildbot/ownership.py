@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from holdfast.changesources import Fence
     from holdfast.lease import LeaseHolder, Loss
 
+STATUS = {"layout": "separate"}
+"""What operators are told about this master."""
 REFUSED_S = 5.0
 """Pause after a refused call, in seconds. It is refused until an operator changes something."""
 
@@ -188,17 +190,19 @@ class Ownership:
         """Releases a change source, or leaves its queue."""
         wish = self._wishes.pop(source, None)
         lease = self.lease
+        if wish is not None and wish.claim is not None:
+            wish.claim.revoke()
         if wish is None or wish.source_id is None or lease is None:
             return
         try:
             if wish.claim is not None:
-                wish.claim.revoke()
                 await self._cluster.release(wish.claim.fence)
             elif not self._is_leaving:
                 await self._cluster.stop_awaiting(lease, wish.source_id)
         except HoldfastError as error:
-            # It is released with the lease.
             note(f"{source!r} is not released yet: {error}")
+            if wish.claim is not None:
+                self._give_back(source, wish.claim.fence, lease)
 
     async def _for_ever(self, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Restarts a loop after an unexpected error."""
@@ -271,9 +275,13 @@ class Ownership:
     def _granted(self, lease: LeaseHolder) -> None:
         self._lease = lease
         note(f"lease {lease.lease.id} as master {self._name!r}")
-        introducing = defer.Deferred.fromCoroutine(self._cluster.introduce())
+        introducing = defer.Deferred.fromCoroutine(self._introduce())
         note_failure(introducing, "telling who this is")
         self._ready()
+
+    async def _introduce(self) -> None:
+        await self._cluster.introduce()
+        await self._cluster.describe(STATUS)
 
     def _lost(self, lease: LeaseHolder, loss: Loss | None) -> None:
         if self._lease is lease:
@@ -345,8 +353,7 @@ class Ownership:
         """Handles a change source that was granted to this lease."""
         wish = self._wishes.get(source)
         if wish is None:
-            giving_back = defer.Deferred.fromCoroutine(self._give_back(source, fence))
-            note_failure(giving_back, f"giving back {source!r}")
+            self._give_back(source, fence, lease)
             return
         if wish.claim is not None and wish.claim.fence.token >= fence.token:
             return
@@ -358,11 +365,21 @@ class Ownership:
         else:
             self._owner.granted(source)
 
-    async def _give_back(self, source: str, fence: Fence) -> None:
-        try:
-            await self._cluster.release(fence)
-        except HoldfastError as error:
-            note(f"{source!r} will be released with the lease: {error}")
+    def _give_back(self, source: str, fence: Fence, lease: LeaseHolder) -> None:
+        """Releases a claim in the background; retries until it is wanted again or has ended."""
+
+        async def give_back() -> None:
+            while source not in self._wishes and self.lease is lease:
+                try:
+                    await self._cluster.release(fence)
+                except HoldfastError as error:
+                    pause = REFUSED_S if isinstance(error, Refused) else RETRY_S
+                    note(f"{source!r} is not released yet, retrying: {error}")
+                    await task.deferLater(self._cluster.reactor, pause)
+                else:
+                    return
+
+        note_failure(defer.Deferred.fromCoroutine(give_back()), f"giving back {source!r}")
 
     async def _watch(self) -> None:
         """Watches change sources for as long as the plug-in runs."""

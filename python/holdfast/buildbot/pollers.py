@@ -3,6 +3,7 @@
 Most pollers keep their progress in Buildbot's state, in terms that are valid on every master, and
 read it when they are activated. These pollers differ:
 
+- *GitPoller* stores commits that another clone may lack; see :mod:`.ancestry`.
 - *HgPoller* stores revision numbers, which are valid in one clone only.
 - *P4Source* and *SVNPoller* keep the last revision in memory or in a local file.
 - *GerritChangeSource* reads its state when it is configured, possibly long before it is activated,
@@ -15,14 +16,18 @@ import os
 from typing import TYPE_CHECKING, Any, Callable
 
 from buildbot.changes.gerritchangesource import GerritChangeSource, build_gerrit_event_hash
+from buildbot.changes.gitpoller import GitError, GitPoller
 from buildbot.changes.hgpoller import HgPoller
 from buildbot.changes.p4poller import P4Source
 from buildbot.changes.svnpoller import SVNPoller
 from buildbot.util import runprocess
-from twisted.internet.defer import Deferred
+from twisted.internet import task
+from twisted.internet.defer import Deferred, maybeDeferred
 
+from holdfast.buildbot import ancestry
 from holdfast.buildbot.claim import ClaimLost
 from holdfast.buildbot.notes import note
+from holdfast.buildbot.outage import PAUSE_S, cause_of, is_outage
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -58,7 +63,7 @@ class _Gerrit(Poller):
     has arrived since it was activated. The last event would then be added again.
 
     It also stores the time of an event before it adds the change, and would drop the change if the
-    cluster does not answer. Events come only once.
+    cluster or the database does not answer. Events come only once.
     """
 
     def __init__(self, service: Any) -> None:
@@ -66,10 +71,13 @@ class _Gerrit(Poller):
         store = self._then_store(service._update_last_event_ts)
         service._update_last_event_ts = lambda: Deferred.fromCoroutine(self._if_possible(store))
         service.deactivate = self._then_store(service.deactivate)
+        receive = service.eventReceived
+        service.eventReceived = lambda event: Deferred.fromCoroutine(self._insist(receive, event))
 
     def remove(self) -> None:
         del self.service._update_last_event_ts
         del self.service.deactivate
+        del self.service.eventReceived
 
     async def activating(self) -> None:
         service, state = self.service, self.service.master.db.state
@@ -79,6 +87,21 @@ class _Gerrit(Poller):
         service._last_second_event_hashes = hashes
         service._last_second_events.clear()
         service._queued_stream_events.clear()
+
+    async def _insist(self, receive: Callable[[Any], Any], event: Any) -> Any:
+        """Handles an event; waits for the database for as long as the change source is active."""
+        service = self.service
+        is_first = True
+        while True:
+            try:
+                return await maybeDeferred(receive, event)
+            except Exception as error:
+                if not (is_outage(error) and service.active):
+                    raise
+                if is_first:
+                    note(f"{service.name!r}: an event waits for the database: {cause_of(error)}")
+                is_first = False
+            await task.deferLater(service.master.reactor, PAUSE_S)
 
     async def _if_possible(self, store: Callable[[], Deferred[None]]) -> None:
         try:
@@ -98,6 +121,81 @@ class _Gerrit(Poller):
             await service.master.db.state.setState(service._oid, "last_event_hashes", hashes)
 
         return lambda: Deferred.fromCoroutine(store())
+
+
+class _Git(Poller):
+    """Stores ancestors of the commits in ``lastRev``, and uses them for those the clone lacks."""
+
+    def __init__(self, service: Any) -> None:
+        super().__init__(service)
+        self._ancestry = ancestry.Ancestry(service, {})
+        self._tips: dict[str, str] = {}
+        """The value of ``lastRev`` for which the ancestors are stored."""
+        self._moved: dict[str, None] = {}
+        """The branches that have moved since then."""
+        self._stand_ins: dict[str, list[str]] | None = None
+        """For the running poll, by branch. None until a branch has new commits."""
+        self._process = service._process_changes
+        service._process_changes = lambda *args, **kwargs: Deferred.fromCoroutine(
+            self._process_changes(*args, **kwargs)
+        )
+
+    def remove(self) -> None:
+        del self.service._process_changes
+
+    async def activating(self) -> None:
+        # Not during a poll: GitPoller skips the commits of a branch whose processing fails.
+        stored = await self.service.getState(ancestry.KEY, {})
+        self._ancestry = ancestry.Ancestry(self.service, stored)
+        self._tips, self._stand_ins = {}, None
+
+    async def polled(self) -> None:
+        service = self.service
+        self._stand_ins = None
+        if not service.lastRev or service.lastRev == self._tips:
+            return
+        tips = dict(service.lastRev)
+        if not service.doPoll.running:
+            # The poll was stopped early, and lastRev lacks the branches that it has not reached.
+            known = self._ancestry.stored
+            tips = {**{branch: known[branch][: ancestry.DIGITS] for branch in known}, **tips}
+        try:
+            value = await self._ancestry.following(tips, self._moved)
+        except (GitError, OSError) as error:
+            note(f"{service.name!r}: the ancestors of its branches are not stored yet: {error}")
+            return
+        if value != self._ancestry.stored:
+            await service.setState(ancestry.KEY, value)
+        self._ancestry.stored, self._tips, self._moved = value, tips, {}
+
+    async def _process_changes(self, newRev: str, branch: str) -> None:  # noqa: N803
+        last = self.service.lastRev or {}
+        if last.get(branch) != newRev:
+            self._moved[branch] = None
+        if self._stand_ins is None and last and newRev not in last.values():
+            self._stand_ins = await self._find_stand_ins(last)
+        # Buildbot excludes all values of lastRev. No branch has a space in its name.
+        more = {f" {one}": one for found in (self._stand_ins or {}).values() for one in found}
+        last.update(more)
+        try:
+            await maybeDeferred(self._process, newRev, branch)
+        finally:
+            for key in more:
+                last.pop(key, None)
+            if self._stand_ins is not None:
+                # Buildbot has replaced the commit that they stand in for.
+                self._stand_ins.pop(branch, None)
+
+    async def _find_stand_ins(self, last: dict[str, str]) -> dict[str, list[str]]:
+        name = self.service.name
+        try:
+            found = await self._ancestry.stand_ins(last)
+        except (GitError, OSError) as error:
+            note(f"{name!r}: cannot check its clone, and may add old commits again: {error}")
+            return {}
+        for branch in found:
+            note(f"{name!r}: this clone lacks {last[branch]} of {branch!r}; using its ancestors")
+        return found
 
 
 class _Numbered(Poller):
@@ -189,6 +287,7 @@ class _Mercurial(Poller):
 
 
 _KINDS = (
+    (GitPoller, _Git),
     (HgPoller, _Mercurial),
     (P4Source, _Numbered),
     (SVNPoller, _Numbered),

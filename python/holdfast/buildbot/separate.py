@@ -5,9 +5,9 @@ claims and their state, the plug-in answers. If a reconfiguration adds the plug-
 sources stop and claim again, in the cluster; if it removes the plug-in, they claim again in the
 master's own database. The same happens when another master appears in that database, or leaves it.
 
-The plug-in replaces ``master.db.changesources``, ``master.db.state``, and both methods called
-``addChange``. It does not replace ``db.masters`` and ``db.schedulers``, because local tables refer
-to their ids.
+The plug-in replaces ``master.db.changesources``, ``master.db.state``, ``master.db.pool.do``, and
+both methods called ``addChange``. It does not replace ``db.masters`` and ``db.schedulers``, because
+local tables refer to their ids.
 """
 
 from __future__ import annotations
@@ -16,18 +16,22 @@ from typing import TYPE_CHECKING
 
 from buildbot.db.changesources import ChangeSourceAlreadyClaimedError
 from buildbot.util.service import ClusteredBuildbotService
-from twisted.internet import defer
+from twisted.internet import defer, task
 
-from holdfast.buildbot.activity import claim_now, finish_polls, rest, running, wake
+from holdfast.buildbot import crashed
+from holdfast.buildbot.activity import finish_polls, rest, running, wake
 from holdfast.buildbot.changes import Changes
 from holdfast.buildbot.cluster import BRIEF_S, DEADLINE_S, START_S, Cluster, ClusterSettings
 from holdfast.buildbot.database import Database, Use
 from holdfast.buildbot.guard import Guard
 from holdfast.buildbot.marks import Marks
 from holdfast.buildbot.notes import note, note_failure
+from holdfast.buildbot.outage import PAUSE_S, cause_of, is_outage
 from holdfast.buildbot.owned_sources import OwnedSources
 from holdfast.buildbot.owned_state import OwnedState
-from holdfast.buildbot.ownership import Ownership
+from holdfast.buildbot.ownership import STATUS, Ownership
+from holdfast.buildbot.poll_requests import PollRequests
+from holdfast.buildbot.poll_times import PollTimes
 from holdfast.buildbot.watchdog import Watchdog
 
 if TYPE_CHECKING:
@@ -83,12 +87,19 @@ class Separate:
         self._database = Database(master, limit, self._owned_ids, self._database_changed)
         self._watchdog = Watchdog(master.reactor, limit, self._ownership.abandon_lease)
         self._adapting: defer.Deferred[None] = defer.succeed(None)
+        self._replacing: defer.Deferred[None] = defer.succeed(None)
+        self._times = PollTimes(self._cluster, self._settings.poll_limit)
+        self._requests = PollRequests(self._cluster)
 
         self._ownership.start()
+        self._requests.start()
         self._watchdog.start()
         await self._database.look()
         self._database.start()
         if self._database.use is Use.OWN:
+            # Buildbot has marked masters inactive that have been silent for 10 minutes.
+            self._replacing = defer.Deferred.fromCoroutine(self._replace_others())
+            note_failure(self._replacing, "taking over from other masters")
             self._ownership.resume()
             await self._ownership.settled(START_S)
         else:
@@ -100,6 +111,7 @@ class Separate:
         self._database.stop()
         # It may wait for the lock that the caller holds.
         self._adapting.cancel()
+        self._replacing.cancel()
         if self.master.running:
             # The plug-in was removed, and the master keeps running.
             await self._step_back()
@@ -111,6 +123,9 @@ class Separate:
             self._all_stopped = defer.Deferred()
             await self._all_stopped
             await self._database.disown()
+        self._state.stop()
+        self._requests.stop()
+        self._times.stop()
         self._watchdog.stop()
         await self._ownership.stop()
         self._cluster.close()
@@ -165,9 +180,11 @@ class Separate:
         await self._database.disown()
         master.db.changesources = self._sources.stock
         master.db.state = self._state.stock
+        self._state.stop()
         self._changes.remove()
         for guard in self._guards.values():
             guard.remove()
+            self._requests.remove(guard.service)
         self._guards.clear()
         for service in services:
             wake(service)
@@ -185,7 +202,7 @@ class Separate:
             why = self._why_idle(use)
             if why is not None:
                 note(why)
-                telling = defer.Deferred.fromCoroutine(self._cluster.tell(why))
+                telling = defer.Deferred.fromCoroutine(self._tell(why))
                 note_failure(telling, "telling why this master owns nothing")
             if use is Use.OWN:
                 await self._replace_others()
@@ -195,20 +212,25 @@ class Separate:
                 # Buildbot's own lock: no change source is added or removed meanwhile.
                 async with self.master.initLock:
                     await (self._step_back() if self._is_in_place else self._take_over())
-            if use is Use.OWN:
+            if use is Use.OWN and self._database.use is use:
                 self._ownership.resume()
 
-    async def _replace_others(self) -> None:
-        """Takes over the schedulers of masters that no longer use the database.
+    async def _tell(self, why: str) -> None:
+        await self._cluster.tell(why)
+        await self._cluster.describe(STATUS)
 
-        Otherwise nobody would build the changes that this master is about to find: Buildbot waits
-        10 minutes before it considers a master dead, and up to 5 before it claims schedulers.
-        """
-        for masterid, name in self._database.crashed.items():
-            note(f"{name} has crashed: this master takes over its schedulers and build requests")
-            await self.master.data.updates.masterStopped(name=name, masterid=masterid)
-        for scheduler in running(self.master.scheduler_manager):
-            claim_now(scheduler)
+    async def _replace_others(self) -> None:
+        """Takes over from masters that are gone; retries while the database counts as own."""
+        while self._database.use is Use.OWN:
+            try:
+                await crashed.replace(self.master, self._database.crashed)
+            except Exception as error:
+                if not is_outage(error):
+                    raise
+                note(f"the work of other masters is not taken over yet: {cause_of(error)}")
+                await task.deferLater(self.master.reactor, PAUSE_S)
+            else:
+                return
 
     def _why_idle(self, use: Use) -> str | None:
         others = ", ".join(self._database.others)
@@ -219,8 +241,8 @@ class Separate:
             )
         if use is Use.SHARED:
             return (
-                f"claims no change source: {others} uses the same database, and Holdfast needs one "
-                "database for each master. Buildbot's own rules decide which master polls"
+                f"claims no change source: {others} uses the same database. Buildbot's own rules "
+                "decide which master polls; for fail-over on one database, set database='shared'"
             )
         if use is Use.SILENT:
             limit = self._settings.watchdog
@@ -240,10 +262,15 @@ class Separate:
             what = f"{source} is no change source of this configuration"
             raise ChangeSourceAlreadyClaimedError(what)
         # Another master may have started on this database, and poll already.
-        await self._database.look()
+        has_answered = await self._database.look()
         if not self._is_in_place or self._database.use is Use.SHARED:
             raise ChangeSourceAlreadyClaimedError(f"{source} is left to Buildbot's own rules")
-        self._guard(service)
+        guard = self._guard(service)
+        if not has_answered:
+            # It could not add changes. It queues again when the database answers.
+            self._give_up(source)
+            guard.claim_later(PAUSE_S)
+            raise ChangeSourceAlreadyClaimedError(f"{source} waits for this master's database")
         patience = self._patient_until - self.master.reactor.seconds()
         if not await self._ownership.claim(source, max(0.0, patience)):
             raise ChangeSourceAlreadyClaimedError(f"{source} is waited for")
@@ -254,6 +281,11 @@ class Separate:
         if self._ownership.claim_of(source) is not None and (guard is None or guard.is_idle):
             await self._ownership.withdraw(source)
 
+    def _give_up(self, source: str) -> None:
+        """Revokes a claim at once, and releases it in the background; or leaves the queue."""
+        withdrawing = defer.Deferred.fromCoroutine(self._ownership.withdraw(source))
+        note_failure(withdrawing, f"giving up {source!r}")
+
     def _guard(self, service: ClusteredBuildbotService) -> Guard:
         """Returns the guard of a service, and creates it if necessary."""
         name = service.name
@@ -263,9 +295,12 @@ class Separate:
                 service,
                 lambda: self._ownership.claim_of(name),
                 lambda: defer.Deferred.fromCoroutine(self._withdraw(service)),
+                lambda: self._give_up(name),
+                self._times,
                 Marks(self._cluster, name),
                 self._state,
             )
+            self._requests.install(service)
         return guard
 
     async def _withdraw(self, service: ClusteredBuildbotService) -> None:
@@ -275,6 +310,7 @@ class Separate:
             return
         await self._ownership.withdraw(service.name)
         guard.remove()
+        self._requests.remove(service)
         del self._guards[service.name]
         if self._all_stopped is not None and not self._guards:
             self._all_stopped.callback(None)

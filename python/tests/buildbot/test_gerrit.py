@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from twisted.internet import defer
+from sqlalchemy.exc import OperationalError
+from twisted.internet import defer, task
 
 from holdfast.buildbot.claim import ClaimLost
 from holdfast.buildbot.marks import key_of
+from holdfast.buildbot.outage import PAUSE_S
 from holdfast.buildbot.pollers import _Gerrit
 from holdfast.errors import NotApplied
 
@@ -27,6 +29,7 @@ def test_events_of_one_patch_set_are_several_changes():
 def gerrit(error):
     """A change source whose progress cannot be stored."""
     service = SimpleNamespace(name="gerrit", _last_event_ts_saved=5, deactivate=None)
+    service.eventReceived = None
     service._update_last_event_ts = lambda: defer.fail(error)
     _Gerrit(service)
     return service
@@ -44,3 +47,16 @@ def test_event_is_not_added_by_who_has_lost_the_claim():
     found = []
     gerrit(ClaimLost("gerrit"))._update_last_event_ts().addErrback(found.append)
     assert isinstance(found[0].value, ClaimLost)
+
+
+def test_event_waits_for_the_database():
+    outcomes = [defer.fail(OperationalError("INSERT", None, OSError("refused"))), defer.succeed(7)]
+    clock = task.Clock()
+    service = SimpleNamespace(name="gerrit", active=True, master=SimpleNamespace(reactor=clock))
+    service._update_last_event_ts = service.deactivate = None
+    service.eventReceived = lambda _event: outcomes.pop(0)
+    _Gerrit(service)
+    found = []
+    service.eventReceived({}).addBoth(found.append)
+    clock.advance(PAUSE_S)
+    assert found == [7]
