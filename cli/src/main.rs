@@ -2,7 +2,8 @@
 //!
 //! `args` the command line · `codes` exit codes and error codes · `errors` and `output` what is
 //! printed · `runbook` what is known about each error · `endpoints`, `credential`, `reach`, `connect` and `probe`
-//! reaching a cluster · `status` the verdict over it · `commands` the nouns · `export_file` rows as a
+//! reaching a cluster · `status` the verdict over it · `plugin` what Buildbot's masters tell operators ·
+//! `commands` the nouns · `export_file` rows as a
 //! file · `value_file` values that people write down · `lines` and `encoding` text from elsewhere ·
 //! `serve`, `settings`, `addresses`, `config_file`, `home` and `memory` one node · `local` a cluster
 //! on this machine · `bench` how fast one is · `demo` all of it in ten seconds.
@@ -26,12 +27,12 @@ mod endpoints;
 mod errors;
 mod export_file;
 mod home;
-mod idle;
 mod lines;
 mod local;
 mod memory;
 mod names;
 mod output;
+mod plugin;
 mod probe;
 mod progress;
 mod reach;

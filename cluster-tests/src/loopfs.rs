@@ -28,6 +28,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 const UNMOUNT_WITHIN: Duration = crate::HANG;
 /// Enough for a trial run: ext4 with a journal of 16 MiB.
 const TRIAL_BYTES: u64 = 64 << 20;
+/// How many cuts an unsynced file may survive by chance.
+const TRIALS_MAX: usize = 5;
 /// `f_type` of tmpfs, statfs(2).
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 /// Directories made by this module: `loopfs-<pid>-<count>`.
@@ -310,12 +312,19 @@ fn trial(base: &Path) -> Result<()> {
     fs::write(&synced, "kept")?;
     fs::File::open(&synced)?.sync_all()?;
     fs::File::open(&mount)?.sync_all()?;
-    fs::write(&unsynced, "lost")?;
-    cut(&file_systems)?;
-    file_systems[0].reboot()?;
-    ensure!(fs::read(&synced)? == b"kept", "a synced file did not survive a cut");
-    ensure!(!unsynced.exists(), "an unsynced file survived a cut: the power was not cut");
-    Ok(())
+    // The journal may commit before the cut: after five seconds, or when any process calls sync(2).
+    for _ in 0..TRIALS_MAX {
+        fs::write(&unsynced, "lost")?;
+        cut(&file_systems)?;
+        file_systems[0].reboot()?;
+        ensure!(fs::read(&synced)? == b"kept", "a synced file did not survive a cut");
+        if !unsynced.exists() {
+            return Ok(());
+        }
+        fs::remove_file(&unsynced)?;
+        fs::File::open(&mount)?.sync_all()?;
+    }
+    anyhow::bail!("an unsynced file survived {TRIALS_MAX} cuts: the power was not cut")
 }
 
 /// Removes what processes that are gone have left below `base`.

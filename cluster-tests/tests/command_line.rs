@@ -11,7 +11,7 @@ use holdfast_cluster_tests::{
     Cluster, Ended, HANG, NodeProcess, Options, PATIENCE, bound, holdfast, lasting, millis, ports,
     serve_until_end, wait_for,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Outlives every test.
 const TTL: Duration = Duration::from_secs(3600);
@@ -39,7 +39,12 @@ impl Typed {
         Ok(if code == 0 { ended.stdout } else { ended.stderr })
     }
 
-    /// The same, with these bytes on standard input.
+    /// What it prints with `-o json`.
+    fn json(&self, line: &str) -> anyhow::Result<Value> {
+        Ok(serde_json::from_str(&self.prints(&format!("{line} -o json"), 0)?)?)
+    }
+
+    /// The same as `prints`, with these bytes on standard input.
     fn fed(&self, line: &str, input: &[u8], code: i32) -> anyhow::Result<String> {
         let mut command = Command::new(holdfast()?);
         command.args(line.split(' ')).env("HOLDFAST_ENDPOINTS", &self.endpoints);
@@ -240,6 +245,93 @@ async fn an_idle_master_is_shown_with_its_reason() -> anyhow::Result<()> {
     ensure!(idle.get("ci-2").is_some_and(|reason| reason == "hung"), "{idle:?}");
     ensure!(idle_in("default").await?.is_empty(), "it is in another namespace");
     cluster.finish().await
+}
+
+/// `git` hung on the owner of a change source, and `status` said only Healthy.
+#[tokio::test(flavor = "multi_thread")]
+async fn layouts_and_overdue_polls_are_shown() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Default::default()).await?;
+    let (typed, client) = (Typed::at(&cluster), cluster.client());
+    let own = client.change_sources().find_id("own").await?;
+    client.change_sources().claim(lease(&client, "alone").await?, own).await?;
+    let plain = typed.prints("changesource list", 0)? + &typed.prints("master list", 0)?;
+    ensure!(!plain.contains("LAST POLL") && !plain.contains("LAYOUT"), "{plain}");
+    store_buildbot_records(&client).await?;
+
+    let masters = typed.prints("master list", 0)?;
+    ensure!(row(&masters, "alone").ends_with("separate - -"), "{masters}");
+    ensure!(row(&masters, "heir").contains("shared 2 claims of gone, "), "{masters}");
+    ensure!(row(&masters, "broken").ends_with("unknown - -"), "{masters}");
+    ensure!(typed.json("master show heir")?["schedulers"] == json!(["all", "nightly"]));
+
+    let Ended { code, stdout, stderr, .. } = typed.run("changesource list")?;
+    ensure!(code == Some(0) && stderr.contains("its poll on heir has run for"), "{stderr}");
+    ensure!(row(&stdout, "git") == "git heir - - - never (overdue)", "{stdout}");
+    ensure!(row(&stdout, "own").ends_with("never (overdue)"), "{stdout}");
+    let list = typed.json("changesource list")?;
+    ensure!(list["changesources"].as_array().is_some_and(|rows| rows.len() == 1), "{list}");
+    ensure!(list["changesources"][0]["poll"]["overdue_since_unix_ms"] == "1000", "{list}");
+    ensure!(list["shared_changesources"].as_array().is_some_and(|rows| rows.len() == 202));
+    for (flags, lines) in [("", 1), (" --shared", 202), (" --shared --master heir", 201)] {
+        let said = typed.prints(&format!("changesource list -o jsonl{flags}"), 0)?;
+        ensure!(said.lines().count() == lines, "{flags}: {said}");
+    }
+    let free = typed.prints("changesource list --free", 0)?;
+    ensure!(free.lines().count() == 2 && row(&free, "unlisted").contains("overdue"), "{free}");
+
+    // `status` leaves out what it cannot read in time.
+    let overdue = async || {
+        let json = typed.json("status").ok()?;
+        let buildbot = &json["buildbot"];
+        (buildbot["polls_complete"] == true).then(|| buildbot["polls_overdue"].clone())
+    };
+    let names = cluster.wait("status has read the polls", overdue).await?;
+    ensure!(names == json!(["git", "own", "unlisted"]), "{names}");
+    let warned =
+        async || typed.prints("status", 0).ok().filter(|said| said.contains("git gets no"));
+    let said = cluster.wait("status warns, and exits with 0", warned).await?;
+    ensure!(said.starts_with("Healthy.") && row(&said, "heir") == "heir shared 2 201", "{said}");
+    typed.prints("master expire heir", 0)?;
+    ensure!(cluster.wait("status has read them again", overdue).await? == json!(["own"]));
+    ensure!(typed.json("master show heir")?["schedulers"].is_null());
+    cluster.finish().await
+}
+
+/// Stores what masters of both layouts would, with more change sources than are read at a time, and bad values.
+async fn store_buildbot_records(client: &Client) -> anyhow::Result<()> {
+    lease(client, "heir").await?;
+    lease(client, "broken").await?;
+    client.masters().find_id("gone").await?;
+    let mut sources: Vec<String> = (0..200).map(|n| format!("docs-{n}")).collect();
+    sources.extend(["git".to_owned(), String::new(), "n".repeat(2000)]);
+    let heir = json!({
+        "layout": "shared",
+        "schedulers": ["all", "nightly"],
+        "change_sources": sources,
+        "takeover": { "from": "gone", "at": 1.5, "what": "claims" },
+    });
+    let hung = |master: &str| json!({ "master": master, "finished_at": null, "overdue_since": 1, "limit": 600 });
+    let state = client.state();
+    for (class, key, name, value) in [
+        ("Master", "status", "alone", json!({ "layout": "separate" }).to_string()),
+        ("Master", "status", "heir", heir.to_string()),
+        ("Master", "status", "broken", "{".to_owned()),
+        ("Poll", "poll", "own", hung("alone").to_string()),
+        ("Poll", "poll", "git", hung("heir").to_string()),
+        // Its master has given it up because the poll hangs, and no heir has taken it.
+        ("Poll", "poll", "unlisted", hung("heir").to_string()),
+        ("Poll", "poll", "docs-0", "[".to_owned()),
+    ] {
+        let object = state.get_object_id(name, &format!("holdfast.buildbot.{class}")).await?;
+        state.set(object, key, value).await?;
+    }
+    Ok(())
+}
+
+/// The first line that begins with this name, with single blanks between its words.
+fn row(text: &str, name: &str) -> String {
+    let mut rows = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    rows.find(|words| words.first() == Some(&name)).unwrap_or_default().join(" ")
 }
 
 /// Of five moves with three masters, four went to another master than the one that was named.

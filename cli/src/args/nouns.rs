@@ -19,7 +19,7 @@ pub(crate) struct StatusArgs {
     /// Refresh every second
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// Namespace of the masters that are shown if they are idle
+    /// Namespace of the Buildbot masters and polls that are shown
     #[arg(long, env = "HOLDFAST_NAMESPACE", default_value = "default")]
     pub(crate) namespace: String,
 }
@@ -267,7 +267,7 @@ pub(crate) struct ChangesourceArgs {
 /// What can be done to change sources.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ChangesourceVerb {
-    /// List the change sources and their owners
+    /// List the change sources, their owners and their last polls
     #[command(visible_alias = "ls")]
     List {
         /// Only change sources of this master
@@ -279,6 +279,9 @@ pub(crate) enum ChangesourceVerb {
         /// Only free change sources
         #[arg(long)]
         free: bool,
+        /// Only change sources of masters that share a database; -o jsonl lists them only with this flag
+        #[arg(long)]
+        shared: bool,
         /// Read from one node, which works without a quorum but may be out of date
         #[arg(long)]
         local: bool,
@@ -356,7 +359,7 @@ pub(crate) struct MasterArgs {
 /// What can be done to masters.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MasterVerb {
-    /// List the masters
+    /// List the masters, with the layout, schedulers and last take-over of Buildbot masters
     #[command(visible_alias = "ls")]
     List {
         /// Read from one node, which works without a quorum but may be out of date

@@ -3,6 +3,7 @@
 //! A claim of the command line has no lease behind it unless `--ttl` asks for one, because nobody
 //! stays to renew it: it stands until it is released, moved, or its master is expired.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_client::{ChangeSource, Claimant, Claimed, Instance, OpenedLease};
@@ -13,16 +14,34 @@ use crate::codes::{Code, Exit};
 use crate::commands::{group, hand_over};
 use crate::connect::Connection;
 use crate::errors::{Failure, Outcome};
-use crate::output::{Output, table};
+use crate::output::{Format, Output, Table, table, table_text};
+use crate::plugin::{self, SourceReport};
 use crate::units::{human, millis};
+
+/// The JSON member with the change sources of masters that share a database. They have no id and no fence, which
+/// programs expect of each row of `changesources`.
+const SHARED_MEMBER: &str = "shared_changesources";
+
+/// Which change sources `list` shows.
+#[derive(Debug, Clone, Copy)]
+struct Filter<'a> {
+    master: Option<&'a str>,
+    /// Only those with an owner, or only those without one.
+    is_owned: Option<bool>,
+    is_shared_only: bool,
+}
+
+/// A change source that the cluster has a record of, and what the plug-in says about it.
+type Recorded<'a> = (&'a ChangeSource, Option<&'a SourceReport>);
 
 /// Carries out `holdfast changesource …`.
 pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {
-        ChangesourceVerb::List { master, owned, free, local } => {
-            let active = (*owned || *free).then_some(*owned);
-            list(&connection.reading(*local), master.as_deref(), active, output).await
+        ChangesourceVerb::List { master, owned, free, shared, local } => {
+            let is_owned = (*owned || *free).then_some(*owned);
+            let filter = Filter { master: master.as_deref(), is_owned, is_shared_only: *shared };
+            list(&connection.reading(*local), filter, output).await
         }
         ChangesourceVerb::Claim { name, master, ttl } => {
             claim(&connection, name, master, *ttl, output).await
@@ -58,26 +77,77 @@ pub(crate) fn hold(claimant: &Claimant) -> String {
     }
 }
 
-async fn list(
-    connection: &Connection,
-    master: Option<&str>,
-    active: Option<bool>,
-    output: Output,
-) -> Outcome<()> {
+async fn list(connection: &Connection, filter: Filter<'_>, output: Output) -> Outcome<()> {
     let sources = connection.client.change_sources();
-    let mut found = connection.call(sources.list(active, None)).await?;
-    if let Some(master) = master {
+    let mut found = connection.call(sources.list(None, None)).await?;
+    let reports = connection.call(plugin::read::sources(&connection.client, &found)).await?;
+    if filter.is_shared_only {
+        found.clear();
+    } else if filter.is_owned.is_some() {
+        found = connection.call(sources.list(filter.is_owned, None)).await?;
+    }
+    if let Some(master) = filter.master {
         found.retain(|s| s.claimant.as_ref().is_some_and(|c| c.master_name == master));
     }
-    let mut rows = table(&["CHANGESOURCE", "OWNER", "FENCE", "LEASE LEFT", "GROUP"]);
-    for source in &found {
-        let [owner, fence, left] = owner_cells(source.claimant.as_ref());
-        let group = source.group.clone().unwrap_or_else(|| "-".to_owned());
-        rows.add_row([source.name.clone(), owner, fence, left, group]);
+    let by_name: BTreeMap<&str, &SourceReport> =
+        reports.iter().map(|report| (report.name.as_str(), report)).collect();
+    let found: Vec<_> = found.iter().map(|s| (s, by_name.get(s.name.as_str()).copied())).collect();
+    let shared: Vec<_> = reports
+        .iter()
+        .filter(|s| s.is_shared)
+        .filter(|s| filter.is_owned.is_none_or(|is_owned| is_owned == s.master.is_some()))
+        .filter(|s| filter.master.is_none_or(|master| s.master.as_deref() == Some(master)))
+        .collect();
+    let (rows, warnings) = list_text(&found, &shared);
+    let with_poll = |(source, report): &Recorded<'_>| {
+        let mut object = source_json(source);
+        object["poll"] = report.map_or(Value::Null, plugin::json::poll);
+        object
+    };
+    let found: Vec<Value> = found.iter().map(with_poll).collect();
+    let shared: Vec<Value> = shared.into_iter().map(plugin::json::source).collect();
+    let schema = "holdfast.changesources/v1";
+    if filter.is_shared_only {
+        output.list("holdfast.changesources.shared/v1", SHARED_MEMBER, &rows, shared);
+    } else if output.format == Format::Jsonl {
+        output.list(schema, "changesources", &rows, found);
+    } else {
+        output.answer(
+            &table_text(&rows),
+            || json!({ "schema": schema, "changesources": found, SHARED_MEMBER: shared }),
+        );
     }
-    let json = found.iter().map(source_json).collect();
-    output.list("holdfast.changesources/v1", "changesources", &rows, json);
+    warnings.iter().for_each(|line| output.note(line));
     Ok(())
+}
+
+/// The table of `list`, and the warnings about its rows.
+fn list_text(found: &[Recorded<'_>], shared: &[&SourceReport]) -> (Table, Vec<String>) {
+    let none = || "-".to_owned();
+    let mut listed = Vec::new();
+    // After a move to a shared database, the cluster keeps a free record of a source that runs there.
+    for (source, report) in found.iter().filter(|(_, r)| !r.is_some_and(|r| r.is_shared)) {
+        let [owner, fence, left] = owner_cells(source.claimant.as_ref());
+        let group = source.group.clone().unwrap_or_else(none);
+        listed.push((vec![source.name.clone(), owner, fence, left, group], *report));
+    }
+    for report in shared {
+        let owner = report.master.clone().unwrap_or_else(none);
+        listed.push((vec![report.name.clone(), owner, none(), none(), none()], Some(*report)));
+    }
+    let reports: Vec<&SourceReport> = listed.iter().filter_map(|(_, report)| *report).collect();
+    let has_polls = reports.iter().any(|report| report.has_poll());
+    let mut header = vec!["CHANGESOURCE", "OWNER", "FENCE", "LEASE LEFT", "GROUP"];
+    header.extend(has_polls.then_some("LAST POLL"));
+    let mut rows = table(&header);
+    let now = plugin::text::now();
+    for (mut cells, report) in listed {
+        if has_polls {
+            cells.push(report.map_or_else(none, |report| plugin::text::last_poll(report, now)));
+        }
+        rows.add_row(cells);
+    }
+    (rows, plugin::text::warnings(reports, now))
 }
 
 /// The owner, the fence, and how long the lease has to run.

@@ -8,8 +8,8 @@ use crate::codes::{Code, Exit};
 use crate::commands::changesource::{hold, source_json};
 use crate::connect::Connection;
 use crate::errors::{Failure, Outcome};
-use crate::idle;
 use crate::output::{Output, one_line, table};
+use crate::plugin::{self, MasterReport};
 use crate::roles::counted;
 use crate::units::{clock_time, human, millis};
 
@@ -27,19 +27,31 @@ pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
 
 async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     let masters = connection.call(connection.client.masters().list()).await?;
-    let idle = connection.call(idle::reasons(&connection.client, &masters)).await?;
-    let mut rows = table(&["MASTER", "STATE", "LEASE LEFT", "OWNS", "LAST ACTIVE", "IDLE BECAUSE"]);
-    for master in &masters {
-        rows.add_row([
+    let reports = connection.call(plugin::read::masters(&connection.client, masters)).await?;
+    let has_status = reports.iter().any(MasterReport::has_status);
+    let mut header = vec!["MASTER", "STATE", "LEASE LEFT", "OWNS", "LAST ACTIVE"];
+    if has_status {
+        header.extend(plugin::text::MASTER_COLUMNS);
+    }
+    header.push("IDLE BECAUSE");
+    let mut rows = table(&header);
+    let now = plugin::text::now();
+    for report in &reports {
+        let master = &report.master;
+        let mut cells = vec![
             master.name.clone(),
             state(master).to_owned(),
             master.lease.map_or("-".to_owned(), |_| human(master.lease_remaining)),
-            master.claims.to_string(),
+            plugin::text::owns(report),
             last_active(master),
-            idle.get(&master.name).cloned().unwrap_or_default(),
-        ]);
+        ];
+        if has_status {
+            cells.extend(plugin::text::master_cells(report, now));
+        }
+        cells.push(report.idle.clone().unwrap_or_default());
+        rows.add_row(cells);
     }
-    let items = masters.iter().map(|master| master_json(master, idle.get(&master.name))).collect();
+    let items = reports.iter().map(master_json).collect();
     output.list("holdfast.masters/v1", "masters", &rows, items);
     Ok(())
 }
@@ -48,11 +60,10 @@ async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<()
     let master = find(connection, name).await?;
     let sources = connection.client.change_sources();
     let owned = connection.call(sources.list(None, Some(master.id))).await?;
-    let idle =
-        connection.call(idle::reasons(&connection.client, std::slice::from_ref(&master))).await?;
-    let idle = idle.get(&master.name);
-    output.answer(&show_text(&master, &owned, idle), || {
-        let mut object = master_json(&master, idle);
+    let reports = connection.call(plugin::read::masters(&connection.client, vec![master])).await?;
+    let report = reports.first().expect("each master has a report");
+    output.answer(&show_text(report, &owned), || {
+        let mut object = master_json(report);
         object["schema"] = json!("holdfast.master/v1");
         object["changesources"] = owned.iter().map(source_json).collect();
         object
@@ -60,7 +71,8 @@ async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<()
     Ok(())
 }
 
-fn show_text(master: &Master, owned: &[ChangeSource], idle: Option<&String>) -> String {
+fn show_text(report: &MasterReport, owned: &[ChangeSource]) -> String {
+    let master = &report.master;
     let lease = match master.lease {
         Some(lease) => format!(", lease {lease}, {} left", human(master.lease_remaining)),
         None => ", no lease".to_owned(),
@@ -70,7 +82,7 @@ fn show_text(master: &Master, owned: &[ChangeSource], idle: Option<&String>) -> 
         _ => format!(", last active {}", last_active(master)),
     };
     let mut lines = vec![format!("{}  {}{lease}{active}", one_line(&master.name), state(master))];
-    lines.extend(idle.map(|reason| format!("  idle: {}", one_line(reason))));
+    lines.extend(plugin::text::master_lines(report, plugin::text::now()));
     lines.extend(owned.iter().map(|source| {
         let how = source.claimant.as_ref().map(hold).unwrap_or_default();
         format!("  {}  {how}", one_line(&source.name))
@@ -123,8 +135,9 @@ fn last_active(master: &Master) -> String {
     }
 }
 
-fn master_json(master: &Master, idle: Option<&String>) -> Value {
-    json!({
+fn master_json(report: &MasterReport) -> Value {
+    let master = &report.master;
+    let mut object = json!({
         "master": master.name,
         "id": master.id.to_string(),
         "state": state(master),
@@ -132,8 +145,10 @@ fn master_json(master: &Master, idle: Option<&String>) -> Value {
         "lease_remaining_ms": master.lease.map(|_| millis(master.lease_remaining)),
         "last_active_unix_ms": master.last_active_unix_ms.to_string(),
         "claims": master.claims,
-        "idle": idle,
-    })
+        "idle": report.idle,
+    });
+    plugin::json::add_to_master(&mut object, report);
+    object
 }
 
 #[cfg(test)]
@@ -166,12 +181,13 @@ mod tests {
         let owned =
             [ChangeSource { id: 5, name: "git-main".to_owned(), claimant: None, group: None }];
         assert_eq!(
-            show_text(&master(Some(9), true), &owned, None),
+            show_text(&MasterReport::new(master(Some(9), true)), &owned),
             "master-a  alive, lease 9, 6.8 s left\n  git-main  "
         );
-        let reason = "its database has not answered".to_owned();
+        let mut idle = MasterReport::new(master(None, false));
+        idle.idle = Some("its database has not answered".to_owned());
         assert_eq!(
-            show_text(&master(None, false), &[], Some(&reason)),
+            show_text(&idle, &[]),
             "master-a  inactive, no lease\n  idle: its database has not answered"
         );
     }
@@ -179,9 +195,11 @@ mod tests {
     #[test]
     fn json_of_a_master() {
         assert_eq!(
-            master_json(&master(None, true), None).to_string(),
-            "{\"claims\":1,\"id\":\"3\",\"idle\":null,\"last_active_unix_ms\":\"0\",\"lease\":null,\
-             \"lease_remaining_ms\":null,\"master\":\"master-a\",\"state\":\"active\"}"
+            master_json(&MasterReport::new(master(None, true))).to_string(),
+            "{\"claims\":1,\"id\":\"3\",\"idle\":null,\"last_active_unix_ms\":\"0\",\
+             \"last_takeover\":null,\"layout\":null,\"lease\":null,\
+             \"lease_remaining_ms\":null,\"master\":\"master-a\",\"schedulers\":null,\
+             \"shared_changesources\":null,\"state\":\"active\"}"
         );
     }
 }

@@ -12,11 +12,11 @@ use crate::codes::Exit;
 use crate::connect;
 use crate::endpoints;
 use crate::errors::{Failure, Outcome};
-use crate::idle::{self, Reasons};
 use crate::local::network;
 use crate::local::network::text::condition;
 use crate::names::node_name;
-use crate::output::{Format, Output, one_line, print_line};
+use crate::output::{Format, Output, print_line};
+use crate::plugin::{self, Report};
 use crate::probe::{NODE_WITHIN, Probe};
 use crate::roles::{self, can_fail, counted};
 use crate::status::{Assessment, NodeView, Verdict, look};
@@ -32,7 +32,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     let endpoints = endpoints::resolve(&args.cluster)?;
     let probe = Probe::new(&endpoints);
     if args.watch {
-        return watch(&probe, output).await;
+        return watch(&probe, &args.namespace, output).await;
     }
     let (assessment, rules) = tokio::join!(look(&probe), network_rules(args));
     if let Some(refusal) = probe.refusal().filter(|_| assessment.verdict == Verdict::Unreachable) {
@@ -43,25 +43,23 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     match (output.format, assessment.failure()) {
         (Format::Text, Some(failure)) => Err(with_condition(failure, condition)),
         (_, failure) => {
-            let (idle, backup) = match failure {
+            let (report, backup) = match failure {
                 Some(_) => (None, None),
                 None => {
                     // Without the silent nodes, which would delay the verdict again.
                     let probe = Probe::new(&assessment.answering);
-                    tokio::join!(idle_masters(&probe, &args.namespace), last_backup(&probe))
+                    tokio::join!(plugin_report(&probe, &args.namespace), last_backup(&probe))
                 }
             };
             let mut lines = vec![text(&assessment)];
             lines.extend(security_line(security));
             lines.extend(backup.map(backup_line));
             lines.extend(condition.map(|c| format!("network  {c}")));
-            lines.extend(idle.iter().flatten().map(|(master, reason)| {
-                format!("master {} is idle: {}", one_line(master), one_line(reason))
-            }));
+            lines.extend(plugin_lines(report.as_ref()));
             output.answer(&lines.join("\n"), || {
                 let mut json =
                     with_network(with_security(json(&assessment), security), rules.as_ref());
-                json["masters_idle"] = json!(idle);
+                plugin::json::add_to_status(&mut json, report.as_ref());
                 json["last_backup_unix_ms"] = json!(backup.map(|ms| ms.to_string()));
                 json
             });
@@ -95,11 +93,14 @@ fn with_security(mut json: Value, security: Security) -> Value {
     json
 }
 
-/// Why masters own nothing; `None` if no node answers in time.
-async fn idle_masters(probe: &Probe, namespace: &str) -> Option<Reasons> {
+/// What Buildbot's masters report; `None` if no node answers in time. It never changes the verdict or the exit code.
+async fn plugin_report(probe: &Probe, namespace: &str) -> Option<Report> {
     let client = probe.client().with_namespace(namespace).with_local_reads();
-    let reading = async { idle::reasons(&client, &client.masters().list().await?).await };
-    tokio::time::timeout(NODE_WITHIN, reading).await.ok()?.ok()
+    plugin::read::report(&client, NODE_WITHIN).await
+}
+
+fn plugin_lines(report: Option<&Report>) -> Vec<String> {
+    report.map(|report| plugin::text::status_lines(report, plugin::text::now())).unwrap_or_default()
 }
 
 /// When the last backup was taken; `None` if there is none, or if no node answers in time.
@@ -134,11 +135,21 @@ fn with_network(mut json: Value, rules: Option<&Rules>) -> Value {
     json
 }
 
-async fn watch(probe: &Probe, output: Output) -> Outcome<Exit> {
+async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> {
     let redraws = output.format == Format::Text && std::io::stdout().is_terminal();
+    // A probe of the nodes that answer; it keeps its connections while they stay the same.
+    let mut reader: Option<(Vec<String>, Probe)> = None;
     loop {
         let assessment = look(probe).await;
         let security = security(probe, &assessment).await;
+        let mut report = None;
+        if assessment.failure().is_none() {
+            let answering = &assessment.answering;
+            reader.take_if(|(endpoints, _)| *endpoints != *answering);
+            let (_, probe) =
+                reader.get_or_insert_with(|| (answering.clone(), Probe::new(answering)));
+            report = plugin_report(probe, namespace).await;
+        }
         match output.format {
             Format::Text => {
                 let text = match assessment.failure() {
@@ -147,10 +158,13 @@ async fn watch(probe: &Probe, output: Output) -> Outcome<Exit> {
                 };
                 print_line(&format!("{}{text}", if redraws { CLEAR } else { "" }));
                 security_line(security).iter().for_each(|line| print_line(line));
+                plugin_lines(report.as_ref()).iter().for_each(|line| print_line(line));
             }
             // A stream is one object a line, whichever JSON was asked for.
             Format::Json | Format::Jsonl => {
-                print_line(&with_security(json(&assessment), security).to_string())
+                let mut json = with_security(json(&assessment), security);
+                plugin::json::add_to_status(&mut json, report.as_ref());
+                print_line(&json.to_string());
             }
         }
         tokio::time::sleep(WATCH_EVERY).await;

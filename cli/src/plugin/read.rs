@@ -1,0 +1,157 @@
+//! Reads the plug-in's records from the cluster.
+//!
+//! Records are looked up by name, many at a time. Only a change source of the shared layout that no master lists must
+//! be searched for, such as one that was given up because its poll hangs. Objects cannot be listed by class, so the
+//! search ends after a fixed number of pages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use holdfast_client::{ChangeSource, Client, Error, Master, StateItem};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::records::{self, Layout, Poll, Status};
+use super::{MasterReport, Polls, Report, SourceReport, source_names};
+
+/// The class of the object that is named after a master, and its keys.
+const MASTER_CLASS: &str = "holdfast.buildbot.Master";
+const IDLE_KEY: &str = "idle";
+const STATUS_KEY: &str = "status";
+/// The class of the object that is named after a change source, and its key.
+const POLL_CLASS: &str = "holdfast.buildbot.Poll";
+const POLL_KEY: &str = "poll";
+
+/// Objects that are read at a time: all of most sites, and far below the number of calls that a node lets wait.
+const READS_MAX: usize = 128;
+/// Pages of 1,000 objects that `status` searches, beside its two round trips for the listed change sources. Masters
+/// with a shared database keep their state there, so their namespace rarely fills one page.
+const QUICK_PAGES_MAX: usize = 2;
+/// The same for `changesource list`, which may take a moment longer.
+const THOROUGH_PAGES_MAX: usize = 20;
+
+/// Reads what `status` shows; `None` if the masters cannot be read. The masters and the polls get `within` each, so
+/// that slow polls do not hide the masters.
+pub(crate) async fn report(client: &Client, within: Duration) -> Option<Report> {
+    let (cluster_masters, cluster_sources) = (client.masters(), client.change_sources());
+    let reading = async { masters(client, cluster_masters.list().await?).await };
+    let (masters, recorded) =
+        tokio::join!(timeout(within, reading), timeout(within, cluster_sources.list(None, None)));
+    let masters = masters.ok()?.ok()?;
+    let Ok(Ok(recorded)) = recorded else {
+        return Some(Report { masters, sources: Vec::new(), has_all_polls: false });
+    };
+    let mut polls = Polls::new();
+    let reading = find_polls(client, &masters, &recorded, QUICK_PAGES_MAX, &mut polls);
+    let has_all_polls = matches!(timeout(within, reading).await, Ok(Ok(())));
+    let sources = super::sources(&masters, &recorded, polls);
+    Some(Report { masters, sources, has_all_polls })
+}
+
+/// Reads the records of these masters, and keeps their order.
+pub(crate) async fn masters(
+    client: &Client,
+    masters: Vec<Master>,
+) -> Result<Vec<MasterReport>, Error> {
+    let names = masters.iter().map(|master| master.name.clone()).collect();
+    let mut stored = BTreeMap::new();
+    read_each(client, MASTER_CLASS, &[IDLE_KEY, STATUS_KEY], names, |name, items| {
+        stored.insert(name, items);
+    })
+    .await?;
+    let describe = |master: Master| {
+        let items = stored.remove(&master.name).unwrap_or_default();
+        let value = |key: &str| items.iter().find(|item| item.name == key);
+        let mut report = MasterReport::new(master);
+        if report.master.claims == 0 {
+            report.idle = value(IDLE_KEY).map(|item| records::reason(&item.bytes));
+        }
+        report.status = value(STATUS_KEY).map(|item| Status::parse(&item.bytes));
+        report
+    };
+    Ok(masters.into_iter().map(describe).collect())
+}
+
+/// Reads the change sources of both layouts; `recorded` are all that the cluster has a record of.
+pub(crate) async fn sources(
+    client: &Client,
+    recorded: &[ChangeSource],
+) -> Result<Vec<SourceReport>, Error> {
+    let masters = masters(client, client.masters().list().await?).await?;
+    let mut polls = Polls::new();
+    find_polls(client, &masters, recorded, THOROUGH_PAGES_MAX, &mut polls).await?;
+    Ok(super::sources(&masters, recorded, polls))
+}
+
+/// Reads the polls of the change sources whose names are known, and of those that a search finds.
+async fn find_polls(
+    client: &Client,
+    masters: &[MasterReport],
+    recorded: &[ChangeSource],
+    pages_max: usize,
+    polls: &mut Polls,
+) -> Result<(), Error> {
+    let known = source_names(masters, recorded);
+    let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
+    let search = search_polls(client, if has_shared { pages_max } else { 0 });
+    let (read, found) = tokio::join!(read_polls(client, known.clone(), polls), search);
+    read?;
+    read_polls(client, found?.into_iter().filter(|name| !known.contains(name)).collect(), polls)
+        .await
+}
+
+/// The names of the change sources that have an object for their polls.
+async fn search_polls(client: &Client, pages_max: usize) -> Result<Vec<String>, Error> {
+    let (mut names, mut after) = (Vec::new(), 0);
+    for _ in 0..pages_max {
+        let page = client.state().list_objects_page(after, 0).await?;
+        after = page.items.last().map_or(after, |object| object.id);
+        let polls = page.items.into_iter().filter(|object| object.class_name == POLL_CLASS);
+        names.extend(polls.map(|object| object.name));
+        if !page.more {
+            break;
+        }
+    }
+    Ok(names)
+}
+
+/// Adds each poll as it arrives, so that a caller that stops waiting keeps those that were read.
+async fn read_polls(
+    client: &Client,
+    names: BTreeSet<String>,
+    polls: &mut Polls,
+) -> Result<(), Error> {
+    read_each(client, POLL_CLASS, &[POLL_KEY], names, |name, items| {
+        if let Some(poll) = items.first().and_then(Poll::parse) {
+            polls.insert(name, poll);
+        }
+    })
+    .await
+}
+
+/// Reads these keys of each named object, and passes the values that exist to `found`.
+async fn read_each(
+    client: &Client,
+    class: &'static str,
+    keys: &'static [&'static str],
+    names: BTreeSet<String>,
+    mut found: impl FnMut(String, Vec<StateItem>),
+) -> Result<(), Error> {
+    let mut names = names.into_iter();
+    let mut reads = JoinSet::new();
+    loop {
+        for name in names.by_ref().take(READS_MAX - reads.len()) {
+            let state = client.state();
+            reads.spawn(async move {
+                let items = match state.find_object_id(&name, class).await? {
+                    Some(object) => state.get_many(object, keys).await?,
+                    None => Vec::new(),
+                };
+                Ok::<_, Error>((name, items))
+            });
+        }
+        let Some(read) = reads.join_next().await else { return Ok(()) };
+        let (name, items) = read.expect("no read is aborted, and a panic ends the process")?;
+        found(name, items);
+    }
+}

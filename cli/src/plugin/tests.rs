@@ -1,0 +1,243 @@
+//! Which records count as current, and what people and scripts read of them.
+
+use std::time::Duration;
+
+use holdfast_client::{ChangeSource, Claimant, Master, StateItem};
+use serde_json::{Value, json};
+
+use super::records::{NAMES_MAX, Poll, Status};
+use super::{MasterReport, Polls, Report, SourceReport, text};
+
+const NOW: Duration = Duration::from_secs(10_000);
+/// Polls are written at this revision.
+const WRITTEN: u64 = 50;
+const LEASE: Option<u64> = Some(WRITTEN - 1);
+
+fn master(name: &str, lease: Option<u64>, status: Option<Value>) -> MasterReport {
+    let master = Master {
+        id: 1,
+        name: name.to_owned(),
+        active: lease.is_some(),
+        lease,
+        lease_remaining: Duration::ZERO,
+        last_active_unix_ms: 0,
+        claims: 0,
+    };
+    let status = status.map(|status| Status::parse(status.to_string().as_bytes()));
+    MasterReport { master, idle: None, status }
+}
+
+fn shared(name: &str, lease: Option<u64>, sources: &[&str]) -> MasterReport {
+    let status = json!({ "layout": "shared", "schedulers": ["all"], "change_sources": sources });
+    master(name, lease, Some(status))
+}
+
+/// A master that took the claims of `from` three minutes ago.
+fn heir(name: &str, from: &str, schedulers: &[String], sources: &[&str]) -> MasterReport {
+    let status = json!({
+        "layout": "shared",
+        "schedulers": schedulers,
+        "change_sources": sources,
+        "takeover": { "from": from, "at": 9_820, "what": "claims" },
+    });
+    master(name, LEASE, Some(status))
+}
+
+fn recorded(name: &str, owner: Option<&str>) -> ChangeSource {
+    let claimant = owner.map(|owner| Claimant {
+        master: 1,
+        master_name: owner.to_owned(),
+        token: 12,
+        lease: LEASE,
+        lease_remaining: Duration::ZERO,
+    });
+    ChangeSource { id: 5, name: name.to_owned(), claimant, group: None }
+}
+
+fn poll(source: &str, master: &str, finished: Option<u64>, overdue: Option<u64>) -> (String, Poll) {
+    let record = json!({ "master": master, "finished_at": finished, "overdue_since": overdue, "limit": 600 });
+    let bytes = record.to_string().into_bytes();
+    let item = StateItem { name: "poll".to_owned(), bytes, mod_revision: WRITTEN };
+    (source.to_owned(), Poll::parse(&item).unwrap())
+}
+
+fn report(masters: Vec<MasterReport>, recorded: &[ChangeSource], polls: Polls) -> Report {
+    Report { sources: super::sources(&masters, recorded, polls), masters, has_all_polls: true }
+}
+
+/// The source `git`, whose record says that its poll on master `a` is overdue.
+fn hung(masters: Vec<MasterReport>, recorded: &[ChangeSource]) -> SourceReport {
+    let polls = [poll("git", "a", Some(9_160), Some(9_280))].into();
+    report(masters, recorded, polls).sources.into_iter().find(|s| s.name == "git").unwrap()
+}
+
+fn status_text(report: &Report) -> String {
+    text::status_lines(report, NOW).join("\n")
+}
+
+fn numbered(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|n| format!("{prefix}{n:03}")).collect()
+}
+
+/// Master `a` has died, and `b` has taken over; one of its polls hangs.
+fn site() -> Report {
+    let masters = vec![
+        shared("a", None, &["git", "svn"]),
+        heir("b", "a", &numbered("s", 2), &["docs", "git", "hook"]),
+    ];
+    let polls = [
+        poll("docs", "b", Some(9_988), None),
+        poll("git", "b", Some(9_160), Some(9_280)),
+        poll("svn", "a", None, Some(9_000)),
+    ];
+    report(masters, &[], polls.into())
+}
+
+#[test]
+fn status_shows_masters_polls_and_what_to_do() {
+    let expected = "
+MASTER  LAYOUT  SCHEDULERS  CHANGE SOURCES
+b       shared  2           3
+last take-over: b took claims of a, 3 min ago
+
+CHANGESOURCE  OWNER  LAST POLL
+git           b      14 min ago (overdue)
+svn           -      never
+docs          b      12 s ago
+hook          b      -
+
+warning: git gets no new changes: its poll on b has run for 12 min (limit 10 min)
+   help: on that master, end the command that hangs (such as git), or restart the master.
+         A first clone may only need more time. With poll_limit set in master.cfg, another master takes over.";
+    assert_eq!(status_text(&site()), expected);
+}
+
+#[test]
+fn json_has_the_names_and_no_lists_of_a_master_without_a_lease() {
+    let mut object = json!({});
+    super::json::add_to_status(&mut object, Some(&site()));
+    let buildbot = &object["buildbot"];
+    let masters = json!([
+        {
+            "master": "a", "alive": false, "layout": "shared",
+            "schedulers": null, "shared_changesources": null, "last_takeover": null,
+        },
+        {
+            "master": "b", "alive": true, "layout": "shared",
+            "schedulers": ["s000", "s001"], "shared_changesources": ["docs", "git", "hook"],
+            "last_takeover": { "from": "a", "what": "claims", "at_unix_ms": "9820000" },
+        },
+    ]);
+    assert_eq!(buildbot["masters"], masters);
+    let poll = json!({
+        "master": "b", "finished_unix_ms": "9160000",
+        "overdue_since_unix_ms": "9280000", "limit_ms": 600_000,
+    });
+    let git = json!({ "changesource": "git", "master": "b", "poll": poll });
+    assert_eq!(buildbot["changesources"][1], git);
+    assert_eq!(buildbot["polls_overdue"], json!(["git"]));
+    assert_eq!(buildbot["polls_complete"], true);
+    super::json::add_to_status(&mut object, None);
+    assert_eq!(object, json!({ "masters_idle": null, "buildbot": null }));
+}
+
+#[test]
+fn polls_that_were_not_read_are_reported_only_where_the_plugin_stores_them() {
+    let sources = [recorded("git", Some("a"))];
+    let mut older = report(vec![master("a", LEASE, None)], &sources, Polls::new());
+    older.has_all_polls = false;
+    assert!(text::status_lines(&older, NOW).is_empty());
+    let slow = Report { has_all_polls: false, ..site() };
+    assert!(status_text(&slow).ends_with("read in time; see holdfast changesource list"));
+}
+
+#[test]
+fn a_poll_is_overdue_only_while_it_can_hold_its_source_up() {
+    let is_overdue = |lease, owner: Option<&str>| {
+        let masters = vec![master("a", lease, None), master("b", LEASE, None)];
+        hung(masters, &[recorded("git", owner)]).overdue_since_unix_ms().is_some()
+    };
+    assert!(is_overdue(LEASE, Some("a")));
+    assert!(is_overdue(Some(WRITTEN + 1), Some("a")), "a new lease does not end a poll");
+    assert!(is_overdue(LEASE, None), "it was given up, and has no heir");
+    assert!(!is_overdue(None, Some("a")), "its master has no lease");
+    assert!(!is_overdue(LEASE, Some("b")), "another master polls now");
+    assert!(!is_overdue(Some(WRITTEN + 1), None), "its master came back without it");
+    assert_eq!(hung(Vec::new(), &[]).overdue_since_unix_ms(), None, "its master is unknown");
+}
+
+#[test]
+fn a_shared_source_belongs_to_the_live_master_that_lists_it() {
+    let owner = |masters: Vec<MasterReport>| hung(masters, &[]).master;
+    let b = || shared("b", LEASE, &["git"]);
+    assert_eq!(owner(vec![shared("a", None, &["git"]), b()]).as_deref(), Some("b"));
+    assert_eq!(owner(vec![shared("a", LEASE, &["git"]), b()]).as_deref(), Some("a"));
+    assert_eq!(owner(vec![shared("a", LEASE, &[])]), None);
+    for (listed, expected) in [(NAMES_MAX - 1, None), (NAMES_MAX, Some("a"))] {
+        let names = numbered("other", listed);
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        assert_eq!(owner(vec![shared("a", LEASE, &names)]).as_deref(), expected);
+    }
+}
+
+#[test]
+fn a_site_that_has_changed_its_layout_shows_the_present_one() {
+    let is_shared = |lease, owner: Option<&str>| {
+        hung(vec![shared("a", lease, &["git"])], &[recorded("git", owner)]).is_shared
+    };
+    assert!(is_shared(LEASE, None));
+    assert!(!is_shared(None, None));
+    assert!(!is_shared(None, Some("b")));
+}
+
+#[test]
+fn a_large_site_stays_short() {
+    let schedulers = numbered("s", NAMES_MAX);
+    let masters = numbered("m", 21).iter().map(|name| heir(name, "a", &schedulers, &[])).collect();
+    let sources = numbered("git", 300);
+    let polls = sources.iter().map(|name| poll(name, "m000", None, Some(9_280))).collect();
+    let report = report(masters, &[], polls);
+    let said = status_text(&report);
+    assert_eq!(said.lines().count(), 46, "{said}");
+    for line in [
+        "m019    shared  1000+       0",
+        "and 1 more master: holdfast master list",
+        "and 290 more change sources: holdfast changesource list",
+        "warning: 300 polls are overdue in all",
+    ] {
+        assert!(said.lines().any(|said| said == line), "{line}: {said}");
+    }
+    let shown = text::master_lines(&report.masters[0], NOW);
+    assert!(shown[1].ends_with("s009, … (1000+ in all; see -o json)"), "{shown:?}");
+}
+
+#[test]
+fn a_master_is_shown_with_its_lists_only_under_a_lease() {
+    let site = site();
+    assert_eq!(text::master_lines(&site.masters[0], NOW), ["  layout: shared"]);
+    assert_eq!(text::master_cells(&site.masters[0], NOW), ["shared", "-", "-"]);
+    assert_eq!(text::owns(&site.masters[0]), "0");
+    assert_eq!(
+        text::master_lines(&site.masters[1], NOW).join("\n"),
+        "  layout: shared\n  schedulers: s000, s001\n  change sources: docs, git, hook\n  last \
+         take-over: claims of a, 3 min ago"
+    );
+}
+
+#[test]
+fn stored_names_stay_text() {
+    let said_of = |name: &str| {
+        let mut master = heir(name, name, &[name.to_owned()], &[name]);
+        master.idle = Some(name.to_owned());
+        let report = report(vec![master], &[], [poll(name, name, None, Some(9_280))].into());
+        status_text(&report) + &text::master_lines(&report.masters[0], NOW).join("\n")
+    };
+    assert_eq!(said_of("a\n\u{1b}[2J\u{9b}"), said_of(r"a\n\u{1b}[2J\u{9b}"));
+}
+
+#[test]
+fn a_master_whose_clock_is_ahead_shows_no_impossible_times() {
+    let polls = [poll("git", "a", Some(20_000), Some(20_000))].into();
+    let said = status_text(&report(vec![shared("a", LEASE, &["git"])], &[], polls));
+    assert!(said.contains("0.0 s ago (overdue)") && said.contains("run for 10 min"), "{said}");
+}
