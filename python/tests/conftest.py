@@ -51,6 +51,8 @@ LONGEST_FIRST = [
     "base/test_twisted",
     "guides/test_guides",
     "wheel/test_old_name",
+    "buildbot/test_polls",
+    "buildbot/test_own_database",
     "buildbot/test_commits",
     "buildbot/test_watchdog",
     "buildbot/test_failover",

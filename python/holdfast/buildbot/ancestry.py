@@ -71,6 +71,8 @@ class Ancestry:
             hashes = self.stored.get(branch, "").split()
             if hashes[:1] != [tips[branch][:DIGITS]]:
                 hashes = await self._ancestors(tips[branch]) or hashes
+            if not hashes:
+                continue
             text = " ".join(hashes[: HASHES_MAX if 3 * size < 2 * BYTES_MAX else HASHES_FEW])
             size += len(json.dumps({branch: text}))
             if size > BYTES_MAX:

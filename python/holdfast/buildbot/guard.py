@@ -204,6 +204,8 @@ class Guard:
                     return
                 if poll.is_broken:
                     return
+                if not self._pollers:
+                    self._pause = 0.0
                 if poll.found:
                     await self._marks.settle(poll)
             if self._is_pushed and hasattr(self.service, "force"):

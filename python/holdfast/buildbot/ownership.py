@@ -223,6 +223,8 @@ class Ownership:
             try:
                 lease = await self._cluster.open_lease()
             except LeaseHeld as error:
+                # The cluster answers, so state is not taken from the copies.
+                self._is_in_trouble = False
                 await self._report_rival(error)
                 pause += error.held_by.remaining
             except AccessDenied as error:

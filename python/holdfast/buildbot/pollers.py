@@ -146,7 +146,7 @@ class _Git(Poller):
     async def activating(self) -> None:
         # Not during a poll: GitPoller skips the commits of a branch whose processing fails.
         stored = await self.service.getState(ancestry.KEY, {})
-        self._ancestry = ancestry.Ancestry(self.service, stored)
+        self._ancestry = ancestry.Ancestry(self.service, stored if isinstance(stored, dict) else {})
         self._tips, self._stand_ins = {}, None
 
     async def polled(self) -> None:

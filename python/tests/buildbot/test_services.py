@@ -69,15 +69,15 @@ def test_counters_count_every_start(cluster, site, monkeypatch):
         assert master.ask(FOUND) == [2] * 5
         assert counts(cluster) == [2] * 5
         (master.path / CUT).unlink()
-        wait_until(lambda: master.ask(COUNTED) == [3] * 5, "the counts are lost")
-        assert counts(cluster) == [3] * 5
+        wait_until(lambda: counts(cluster) == [3] * 5, "the counts are lost")
+        assert master.ask(COUNTED) == [3] * 5
         # Nor does a reconfiguration wait, and what is set in it stays.
         (master.path / CUT).touch()
         assert master.ask(SET_IN_RECONFIG) is None
         (master.path / CUT).unlink()
         stands = [3, 3, 3, 3, 10]
-        wait_until(lambda: sorted(master.ask(COUNTED)) == stands, "what was set is lost")
-        assert counts(cluster) == [10, 3, 3, 3, 3]
+        wait_until(lambda: counts(cluster) == [10, 3, 3, 3, 3], "what was set is lost")
+        assert sorted(master.ask(COUNTED)) == stands
         # The plug-in goes, and what they have counted stays.
         reconfigure(master, without)
         assert sorted(master.ask(COUNTED)) == stands
