@@ -324,7 +324,7 @@ fn trial(base: &Path) -> Result<()> {
         fs::remove_file(&unsynced)?;
         fs::File::open(&mount)?.sync_all()?;
     }
-    anyhow::bail!("an unsynced file survived {TRIALS_MAX} cuts: the power was not cut")
+    bail!("an unsynced file survived {TRIALS_MAX} cuts: the power was not cut")
 }
 
 /// Removes what processes that are gone have left below `base`.
