@@ -7,6 +7,9 @@ if [[ -z ${HOLDFAST_RUN:-} ]]; then
   export HOLDFAST_RUN HOLDFAST_SKIPS=$HOLDFAST_RUN/skips HOLDFAST_FAILURES=$HOLDFAST_RUN/failures
   touch "$HOLDFAST_RUN/phases" "$HOLDFAST_SKIPS" "$HOLDFAST_FAILURES"
   trap 'status=$?; scripts/lib/summary "$SECONDS" "$status"; rm -r "$HOLDFAST_RUN"' EXIT
+  # Otherwise an interrupted run would be summed up as passed.
+  trap 'exit 130' INT
+  trap 'exit 143' TERM
 fi
 
 # phase NAME COMMAND...: runs the command, and notes its output, time and status.
