@@ -1,8 +1,8 @@
-"""Buildbot masters that share their change sources through a cluster.
+"""Buildbot masters that fail over to each other, through a cluster.
 
-``Holdfast`` is the plug-in, for ``c['services']`` in ``master.cfg``. ``connectors`` has
-replacements for two of Buildbot's database connectors, and ``sql`` copies state between Buildbot's
-databases and a cluster.
+``Holdfast`` is the plug-in, for ``c['services']`` in ``master.cfg``, and ``HoldfastOne`` runs
+another service on one master at a time. ``connectors`` has replacements for two of Buildbot's
+database connectors, and ``sql`` copies state between Buildbot's databases and a cluster.
 """
 
 from __future__ import annotations
@@ -11,18 +11,20 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from holdfast.buildbot.service import Holdfast
+    from holdfast.buildbot.shared.one import HoldfastOne
 
-__all__ = ["Holdfast"]
+__all__ = ["Holdfast", "HoldfastOne"]
 
 
 def __getattr__(name: str) -> Any:
     # Imported only when it is used: ``sql`` does not need it.
-    if name == "Holdfast":
+    if name in __all__:
         from holdfast.buildbot.unserved import Unserved, is_served
 
         if not is_served():
             return Unserved
         from holdfast.buildbot.service import Holdfast
+        from holdfast.buildbot.shared.one import HoldfastOne
 
-        return Holdfast
+        return Holdfast if name == "Holdfast" else HoldfastOne
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

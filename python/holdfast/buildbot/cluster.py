@@ -6,6 +6,7 @@ seconds. A thread of the client library renews the lease.
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import socket
@@ -111,10 +112,7 @@ class Cluster:
         self._settings = settings
         self._me = f"{socket.gethostname()}:{master.basedir}, pid {os.getpid()}"
         # Problems with the file are reported here, when the master starts.
-        self._instance = Instance.from_file(os.path.join(master.basedir, INSTANCE_FILE))
-        if self._instance.origin not in (Origin.KEPT, Origin.CREATED):
-            # The master then has to wait until its previous lease has expired.
-            note(f"the secret in {INSTANCE_FILE} is new: {self._instance.origin.value}")
+        self._instance = _instance_in(master.basedir)
         self._context = self.client.context
         self._sources = ChangeSources(self._context)
         self._sources_briefly = ChangeSources(self._context.at_most(BRIEF_S))
@@ -122,7 +120,6 @@ class Cluster:
 
     def close(self) -> None:
         """Closes the client without waiting."""
-        del self._instance
         self.client.engine.close()
 
     def open_lease(self) -> Deferred[LeaseHolder]:
@@ -270,6 +267,16 @@ class Cluster:
 
     def _deferred(self, operation: Coroutine[Any, Any, T]) -> Deferred[T]:
         return deferred_of(task.start(operation))
+
+
+@functools.cache
+def _instance_in(directory: str) -> Instance:
+    """Returns the master's secret. The process keeps it, and its lock, across reconfigurations."""
+    instance = Instance.from_file(os.path.join(directory, INSTANCE_FILE))
+    if instance.origin not in (Origin.KEPT, Origin.CREATED):
+        # The master then has to wait until its previous lease has expired.
+        note(f"the secret in {INSTANCE_FILE} is new: {instance.origin.value}")
+    return instance
 
 
 def is_final(error: HoldfastError) -> bool:

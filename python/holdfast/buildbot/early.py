@@ -1,4 +1,4 @@
-"""Wraps two methods of Buildbot that run before the plug-in starts.
+"""Wraps three methods of Buildbot that run before the plug-in starts.
 
 They are wrapped in memory when ``master.cfg`` imports the plug-in, because Buildbot has no hook for
 this:
@@ -6,44 +6,67 @@ this:
 - Buildbot starts the services of ``c['services']`` in an arbitrary order. Services that started
   before the plug-in would use state in the master's own database, and later ones state in the
   cluster. So the plug-in starts first.
-- A service cannot see the rest of the configuration when it is checked. So the plug-in checks the
-  names of change sources when they are loaded, and ``buildbot checkconfig`` reports errors.
+- A service cannot see the rest of the configuration when it is checked. So the plug-in checks it
+  when the services are loaded, and ``buildbot checkconfig`` reports errors.
+- A starting master cleans up after its last run before it starts any service. On a shared database,
+  another master may be doing the same. So that layout starts as soon as there is a message queue.
+
+The type ``holdfast`` of ``c['mq']`` is registered here, too.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from buildbot import config
 from buildbot.config.master import MasterConfig
+from buildbot.mq.connector import MQConnector
 from buildbot.util.service import BuildbotServiceManager
 from twisted.internet import defer
+
+from holdfast.buildbot.shared import settings
 
 if TYPE_CHECKING:
     from buildbot.util.service import BuildbotService
 
 
 def wrap(plugin: type[BuildbotService]) -> None:
-    """Wraps both methods. ``plugin.check_sources`` gets the change sources of a configuration."""
+    """Wraps the methods. ``plugin.check_sources`` gets the change sources of a configuration."""
     load_services = MasterConfig.load_services
     reconfigure = BuildbotServiceManager.reconfigServiceWithBuildbotConfig
+    set_up_queue = MQConnector.setup
 
     def load_and_check(self: Any, filename: str, config_dict: dict[str, Any]) -> None:
         load_services(self, filename, config_dict)
-        for service in _plugins(self.services, plugin):
+        plugins = _plugins(self.services, plugin)
+        for service in plugins:
             service.check_sources(self.change_sources)
+        for conflict in settings.conflicts(self, is_shared=any(one.is_shared for one in plugins)):
+            config.error(f"Holdfast: {conflict}")
 
-    async def start_first(manager: Any, config: Any) -> None:
-        for service in _plugins(manager.get_service_config(config), plugin):
+    async def join_early(connector: Any) -> None:
+        await set_up_queue(connector)
+        for service in _plugins(connector.master.config.services, plugin):
+            if service.is_shared:
+                await service.start_layout(connector.master)
+
+    async def start_first(manager: Any, new_config: Any) -> None:
+        for service in _plugins(manager.get_service_config(new_config), plugin):
             before = manager.namedServices.get(service.name)
             if before is None or not before.canReconfigWithSibling(service):
                 await _replace(manager, before, service)
-        await reconfigure(manager, config)
+        await reconfigure(manager, new_config)
 
-    def reconfigure_plugin_first(self: Any, config: Any) -> defer.Deferred[None]:
-        return defer.Deferred.fromCoroutine(start_first(self, config))
+    def reconfigure_plugin_first(self: Any, new_config: Any) -> defer.Deferred[None]:
+        return defer.Deferred.fromCoroutine(start_first(self, new_config))
 
     MasterConfig.load_services = load_and_check
     BuildbotServiceManager.reconfigServiceWithBuildbotConfig = reconfigure_plugin_first
+    MQConnector.setup = lambda self: defer.Deferred.fromCoroutine(join_early(self))
+    MQConnector.classes[settings.MQ_TYPE] = {
+        "class": "holdfast.buildbot.shared.mq.HoldfastMQ",
+        "keys": {"debug"},
+    }
 
 
 def _plugins(services: dict[str, Any], plugin: type[BuildbotService]) -> list[Any]:

@@ -30,6 +30,7 @@ from holdfast.buildbot.cluster import RETRY_S, is_final
 from holdfast.buildbot.notes import note, note_failure
 from holdfast.buildbot.outage import PAUSE_S, cause_of, is_outage
 from holdfast.buildbot.pollers import poller_of
+from holdfast.buildbot.running_poll import LIMITS_MAX, RunningPoll
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -42,9 +43,6 @@ if TYPE_CHECKING:
 
 PAUSE_MAX_S = 60.0
 """The pause before the next claim doubles with each failed poll, up to so many seconds."""
-LIMITS_MAX = 10
-"""A poll is cancelled when it has run so many times ``poll_limit``. Until then it may finish a
-first clone, which the next poll can use."""
 
 
 class Guard:
@@ -82,7 +80,7 @@ class Guard:
         self._is_resting = False
         self._stepping_down: defer.Deferred[None] | None = None
         self._pollers: list[tuple[Any, Callable[[Any], Any]]] = []
-        self._running: set[_Running] = set()
+        self._running: set[RunningPoll] = set()
         self._pause = 0.0
         """The pause before the next claim, in seconds; 0 unless the last poll has failed."""
         self._claim_timer: Any = None
@@ -161,7 +159,7 @@ class Guard:
         return lambda instance: defer.Deferred.fromCoroutine(poll(instance))
 
     async def _timed(self, poll: Poll, function: Callable[[Any], Any], instance: Any) -> None:
-        running = _Running(self.service, poll)
+        running = RunningPoll(self.service, lambda: setattr(poll, "is_broken", True))
 
         async def run() -> None:
             await self._run(poll, running.start, function, instance)
@@ -204,7 +202,9 @@ class Guard:
                     return
                 if poll.is_broken:
                     return
-                if not self._pollers:
+                if self._pollers:
+                    self._times.activated(self.service)
+                else:
                     self._pause = 0.0
                 if poll.found:
                     await self._marks.settle(poll)
@@ -302,41 +302,3 @@ class Guard:
     def _cancel_claim(self) -> None:
         if self._claim_timer is not None and self._claim_timer.active():
             self._claim_timer.cancel()
-
-
-class _Running:
-    """A poll that runs, and can be cancelled."""
-
-    def __init__(self, service: ClusteredBuildbotService, poll: Poll) -> None:
-        self._name = service.name
-        self._reactor = service.master.reactor
-        self._poll = poll
-        self._began = self._reactor.seconds()
-        self._polling: defer.Deferred[Any] | None = None
-        self._timer: Any = None
-        self._is_cancelled = False
-
-    def start(self, function: Callable[[Any], Any], instance: Any) -> defer.Deferred[Any]:
-        self._polling = defer.maybeDeferred(function, instance)
-        return self._polling
-
-    def cancel_after(self, seconds: float) -> None:
-        """Cancels the poll when it has run for so long."""
-        self.end()
-        left = max(0.0, self._began + seconds - self._reactor.seconds())
-        self._timer = self._reactor.callLater(left, self._cancel)
-
-    def end(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-
-    def _cancel(self) -> None:
-        if not self._is_cancelled:
-            took = self._reactor.seconds() - self._began
-            note(f"{self._name!r}: cancelling its poll after {took:.0f} s")
-        self._is_cancelled = True
-        self._poll.is_broken = True
-        # The poller may catch the error, and hang in its next step.
-        self._timer = self._reactor.callLater(PAUSE_S, self._cancel)
-        if self._polling is not None:
-            self._polling.cancel()

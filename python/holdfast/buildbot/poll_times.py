@@ -99,6 +99,11 @@ class PollTimes:
                 self._of(service).overdue.remove(began)
                 self._write_at(service.name, -math.inf)
 
+    def activated(self, service: Any) -> None:
+        """Records this master as the owner. That ends the warning about an earlier poll."""
+        self._of(service)
+        self._write_at(service.name, -math.inf)
+
     def stop(self) -> None:
         """Stops writing and reporting. Running polls are not affected."""
         self._is_stopped = True

@@ -1,6 +1,7 @@
 """The plug-in: ``c['services'] = [util.Holdfast('ci-1:7480,ci-2:7480,ci-3:7480')]``.
 
-This module checks the settings and starts the layout that they select: :mod:`.separate`.
+This module checks the settings and starts the layout that they select: :mod:`.separate` for a
+database on each master, :mod:`.shared` for one database.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from buildbot.util.service import BuildbotService
 from twisted.internet import defer
 
 from holdfast._engine.credential import NOT_A_PATH, hide_tokens, is_secret
-from holdfast.buildbot import early
+from holdfast.buildbot import early, internals
 from holdfast.buildbot.cluster import ClusterSettings
 from holdfast.buildbot.notes import note_failure
 from holdfast.buildbot.separate import Separate
@@ -22,16 +23,18 @@ from holdfast.buildbot.separate import Separate
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.layout import Shared
+
 NAME_BYTES_MAX = 1024
 LEASE_MIN_S = 0.5
 LEASE_MAX_S = 86_400.0
+GRACE_MAX_S = 86_400
 
 
 class Holdfast(BuildbotService):
-    """Shares change sources with other masters through a cluster: one of them polls.
-
-    Each master needs its own database. If several masters use one, the plug-in does nothing and
-    logs the reason.
+    """Lets Buildbot masters fail over to each other, through a cluster.
 
     Args:
         endpoints: nodes of the cluster, as ``'host:port,host:port'`` or a list; one that answers is
@@ -44,10 +47,18 @@ class Holdfast(BuildbotService):
         lease: how long a dead master keeps its change sources, in seconds: 0.5 to 86,400.
         watchdog: the master gives up its change sources when its reactor or its database has not
             responded for so many seconds. 0: never.
+        poll_limit: a change source moves to another master when a poll has run for so many
+            seconds. None: it stays, and the poll is reported after 600 seconds.
+        database: ``'separate'`` if each master has its own database; they then share their change
+            sources. ``'shared'`` if all use one; schedulers and builds then fail over, too.
+        build_grace: with a shared database, how long a silent master keeps its builds after its
+            lease has ended, in seconds: 0 to 86,400.
     """
 
     name = "Holdfast"
     compare_attrs: ClassVar[Sequence[str]] = ("name", "_config_args", "_config_kwargs")
+    is_shared = False
+    layout: Separate | Shared | None = None
 
     def checkConfig(  # noqa: N802
         self,
@@ -58,6 +69,9 @@ class Holdfast(BuildbotService):
         master_name: str | None = None,
         lease: float = 10.0,
         watchdog: float = 60.0,
+        poll_limit: float | None = None,
+        database: str = "separate",
+        build_grace: float | None = None,
     ) -> None:
         """Checks the arguments, without a connection."""
         super().checkConfig()
@@ -79,9 +93,18 @@ class Holdfast(BuildbotService):
         for setting, name in (("namespace", namespace), ("master_name", master_name)):
             if name is not None and not 0 < len(name.encode()) <= NAME_BYTES_MAX:
                 config.error(f"Holdfast: {setting} must have 1 to {NAME_BYTES_MAX} bytes: {name!r}")
+        if poll_limit is not None and not _is_within(poll_limit, 0.001, 1e9):
+            config.error(f"Holdfast: poll_limit must be None or seconds above 0, is {poll_limit!r}")
+        _check_layout(database, build_grace)
+        self.is_shared = database == "shared"
 
     def check_sources(self, sources: Sequence[Any]) -> None:
-        """Checks the names of all change sources of a configuration."""
+        """Checks the change sources of a configuration, and Buildbot itself."""
+        lack = internals.complaint(
+            internals.SHARED if self.is_shared else internals.SEPARATE, sources
+        )
+        if lack is not None:
+            config.error(f"Holdfast: {lack}")
         for source in sources:
             size = len(source.name.encode())
             if size > NAME_BYTES_MAX:
@@ -90,14 +113,17 @@ class Holdfast(BuildbotService):
                     f"{NAME_BYTES_MAX:,}: {source.name[:60]!r}…"
                 )
 
-    def reconfigService(self, *args: Any, **kwargs: Any) -> None:  # noqa: N802
-        """Stores the settings. They do not change while the service runs."""
-        self._settings = ClusterSettings(*args, **kwargs)
+    def reconfigService(self, *args: Any, **kwargs: Any) -> defer.Deferred[None]:  # noqa: N802
+        """Applies new settings. Only the shared layout gets any while it runs."""
+        self._config_args, self._config_kwargs = args, kwargs
+        if self.layout is not None and not isinstance(self.layout, Separate):
+            return defer.Deferred.fromCoroutine(self.layout.reconfigure(self._settings()))
+        return defer.succeed(None)
 
     def canReconfigWithSibling(self, sibling: Any) -> bool:  # noqa: N802
-        """Returns whether all settings are equal. If not, Buildbot replaces the service."""
-        return bool(
-            super().canReconfigWithSibling(sibling) and ComparableMixin.isEquivalent(sibling, self)
+        """Returns whether the layout can continue. If not, Buildbot replaces the service."""
+        return bool(super().canReconfigWithSibling(sibling)) and (
+            (self.is_shared and sibling.is_shared) or ComparableMixin.isEquivalent(sibling, self)
         )
 
     def startService(self) -> defer.Deferred[None]:  # noqa: N802
@@ -110,20 +136,56 @@ class Holdfast(BuildbotService):
 
     def owned(self) -> set[str]:
         """The names of the change sources that this master owns now."""
-        return self.layout.owned()
+        return set() if self.layout is None else self.layout.owned()
+
+    async def start_layout(self, master: BuildMaster) -> None:
+        """Starts the layout, unless it runs. A shared one starts before this service does."""
+        if self.layout is not None:
+            return
+        if self.is_shared:
+            # Imported only here: it needs a newer SQLAlchemy than the other layout.
+            from holdfast.buildbot.shared.layout import Shared
+
+            self.layout = Shared(master, self._settings())
+        else:
+            self.layout = Separate(master, self._settings())
+        await self.layout.start()
+
+    def _settings(self) -> ClusterSettings:
+        given = {name: value for name, value in self._config_kwargs.items() if value is not None}
+        return ClusterSettings(*self._config_args, **given)
 
     async def _start(self) -> None:
         await super().startService()
-        self.layout = Separate(self.master, self._settings)
-        await self.layout.start()
+        await self.start_layout(self.master)
 
     async def _stop(self) -> None:
         try:
-            await self.layout.stop()
+            if self.layout is not None:
+                await self.layout.stop()
         except Exception as error:
             # An error here would keep Buildbot from stopping.
             note_failure(defer.fail(error), "leaving the cluster")
         await super().stopService()
+
+
+def _check_layout(database: Any, build_grace: Any) -> None:
+    if database not in ("separate", "shared"):
+        config.error(f"Holdfast: database must be 'separate' or 'shared', is {_shown(database)}")
+    elif build_grace is not None and database != "shared":
+        config.error("Holdfast: build_grace needs database='shared'; builds do not move otherwise")
+    elif build_grace is not None and not _is_within(build_grace, 0, GRACE_MAX_S):
+        config.error(f"Holdfast: build_grace must be 0 to {GRACE_MAX_S:,} s, is {build_grace!r}")
+
+
+def _shown(database: Any) -> str:
+    """A URL in this place may contain a password."""
+    return "a URL, which belongs into c['db']" if "://" in str(database) else repr(database)
+
+
+def _is_within(seconds: Any, least: float, most: float) -> bool:
+    is_number = isinstance(seconds, (int, float)) and not isinstance(seconds, bool)
+    return is_number and least <= seconds <= most
 
 
 early.wrap(Holdfast)

@@ -104,7 +104,9 @@ def test_buildbot_finds_the_plugin_and_shells_the_launcher(installed: Installed)
         "for point in distribution('holdfast-cluster').entry_points:\n"
         "    print(point.group, point.name, point.value)"
     )
-    assert found.splitlines() == ["buildbot.util Holdfast holdfast.buildbot:Holdfast"]
+    assert found.splitlines() == [
+        f"buildbot.util {name} holdfast.buildbot:{name}" for name in ("Holdfast", "HoldfastOne")
+    ]
     launcher = (installed.root / "bin" / "holdfast-gc3").read_text("utf-8")
     assert launcher.startswith(f"#!{installed.root}/bin/python")
 

@@ -1,0 +1,118 @@
+"""The private and undocumented parts of Buildbot that the plug-in uses.
+
+A later Buildbot may change them without notice. So the parts that a configuration needs are checked
+when it is loaded, and a missing one is an error of ``buildbot checkconfig`` and of the start.
+
+Each entry is ``module:Class``, below ``buildbot``, with the attributes that are used.
+"""
+
+from __future__ import annotations
+
+import dis
+import importlib
+import inspect
+from typing import TYPE_CHECKING, Any
+
+import buildbot
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+_BOTH = {
+    "config.master:MasterConfig": "load_services",
+    "data.buildrequests:BuildRequest": "generateEvent",
+    "data.connector:DataConnector": "rtypes updates",
+    "data.masters:Master": "_masterDeactivatedHousekeeping",
+    "db.base:DBConnectorComponent": "ensureLength",
+    "db.model:Model": "objects object_state masters changesource_masters buildrequest_claims",
+    "db.pool:DBThreadPool": "do",
+    "master:BuildMaster": "initLock change_svc scheduler_manager",
+    "mq.connector:MQConnector": "classes setup",
+    "util.poll:_Descriptor": "__get__",
+    "util.poll:Poller": "fn running _currently_executing _run_complete_deferreds",
+    "util.service:BuildbotServiceManager": "get_service_config reconfigServiceWithBuildbotConfig",
+    "util.service:BuildbotService": "_config_args _config_kwargs",
+    "util.service:ClusteredBuildbotService": """serviceid _activityPollCall _activityPollDeferred
+        _startActivityPolling _stopActivityPolling _unclaimService""",
+}
+SEPARATE = (
+    _BOTH,
+    {
+        "db.state:StateConnectorComponent": "Thunk thdGetObjectId thdGetState thdSetState",
+        "master:BuildMaster": "masterHeartbeatService",
+    },
+)
+SHARED = (
+    _BOTH,
+    {
+        "data.masters:Master": "masterStopped expireMasters",
+        "db.base:DBConnectorComponent": "doBatch",
+        "db.buildrequests:BuildRequestsConnectorComponent": "_unclaim_buildrequests_for_master",
+        "db.connector:DBConnector": "configured_db_config upsert",
+        "db.model:Model": "scheduler_masters scheduler_changes connected_workers",
+        "db.pool:DBThreadPool": "engine do_with_engine do_with_transaction",
+        "mq.simple:SimpleMQ": "qrefs invokeQref",
+        "process.botmaster:BotMaster": "brd getBuilderById",
+        "process.build:Build": "stopBuild buildFinished stopped finished",
+        "process.buildrequest:BuildRequest": "waitedFor",
+        "process.buildrequestdistributor:BuildRequestDistributor": "maybeStartBuildsOn",
+        "reporters.base:ReporterBase": "_got_event _event_consumers",
+        "schedulers.base:ReconfigurableBaseScheduler": """_enable_consumer _enabledCallback
+            startConsumingEnableEvents""",
+        "schedulers.basic:BaseBasicScheduler": "_stable_timers stableTimerFired",
+        "schedulers.dependent:Dependent": "_cached_upstream_bsids _removeUpstreamBuildsets",
+        "schedulers.timed:Timed": "_actuate actuateAtTimer _lastCodebases",
+        "schedulers.timed:NightlyTriggerable": "_lastTrigger",
+        "schedulers.triggerable:Triggerable": "_waiters _buildset_complete_cb",
+        "util.service:ClusteredBuildbotService": "_claimService _getServiceId",
+        # Of SQLAlchemy 2.
+        "/sqlalchemy:Connection": "_commit_impl",
+    },
+)
+POLLERS = {
+    "changes.gerritchangesource:GerritChangeSource": """_update_last_event_ts _oid _last_event_ts
+        _last_event_ts_saved _last_second_event_hashes _last_second_events _queued_stream_events""",
+    "changes.gitpoller:GitPoller": "_process_changes _dovccmd lastRev workdir",
+    "changes.hgpoller:HgPoller": "_getHead _getRevNodeList _setCurrentRev lastRev",
+    "changes.p4poller:P4Source": "last_change",
+    "changes.svnpoller:SVNPoller": "last_change",
+}
+"""Needed in both layouts, if such a change source is configured."""
+
+
+def complaint(layout: Iterable[Mapping[str, str]], sources: Iterable[Any]) -> str | None:
+    """Returns an error if a part is missing that a layout needs for these change sources."""
+    kinds = {kind.__name__ for source in sources for kind in type(source).__mro__}
+    pollers = {path: names for path, names in POLLERS.items() if path.partition(":")[2] in kinds}
+    missing = [one for parts in (*layout, pollers) for one in _missing(parts)]
+    if not missing:
+        return None
+    return (
+        f"this configuration needs parts that Buildbot {buildbot.version} lacks: "
+        f"{', '.join(missing)}. Use Buildbot 4.3 with SQLAlchemy 2, or a later release of Holdfast"
+    )
+
+
+def _missing(parts: Mapping[str, str]) -> Iterator[str]:
+    for path, names in parts.items():
+        module, _, name = path.partition(":")
+        module = module[1:] if module.startswith("/") else f"buildbot.{module}"
+        try:
+            kind = getattr(importlib.import_module(module), name)
+        except (ImportError, AttributeError):
+            yield f"{module}.{name}"
+            continue
+        absent = [one for one in names.split() if one not in dir(kind)]
+        known = _instance_attributes(kind) if absent else ()
+        yield from (f"{name}.{one}" for one in absent if one not in known)
+
+
+def _instance_attributes(kind: type) -> set[str]:
+    """Returns the attributes that the methods of a class set."""
+    found: set[str] = set()
+    for base in kind.__mro__:
+        methods = (getattr(value, "__func__", value) for value in vars(base).values())
+        for method in filter(inspect.isfunction, methods):
+            steps = dis.get_instructions(inspect.unwrap(method))
+            found.update(step.argval for step in steps if step.opname == "STORE_ATTR")
+    return found

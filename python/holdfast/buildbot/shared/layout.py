@@ -1,0 +1,326 @@
+"""Puts the parts of the layout together, and follows the master's start, reconfiguration and stop.
+
+A starting master joins as soon as it has a database and a message queue, before Buildbot cleans up
+after its last run. A stopping master hands over first, and leaves when all services have stopped.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING, Any, Callable
+
+import sqlalchemy as sa
+from buildbot import config
+from twisted.internet import defer
+
+from holdfast.buildbot.notes import note
+from holdfast.buildbot.shared import dialects, jobs, messages
+from holdfast.buildbot.shared.claims import Claims
+from holdfast.buildbot.shared.cleanup import clean_up, retry_running_builds
+from holdfast.buildbot.shared.events import QUEUED, Events
+from holdfast.buildbot.shared.feed import Feed
+from holdfast.buildbot.shared.holder import RELEASED, Holder
+from holdfast.buildbot.shared.link import Link
+from holdfast.buildbot.shared.loops import Loop, spawn
+from holdfast.buildbot.shared.members import Membership
+from holdfast.buildbot.shared.one import HoldfastOne
+from holdfast.buildbot.shared.patches import Patches
+from holdfast.buildbot.shared.peers import Peers
+from holdfast.buildbot.shared.pulse import Pulse
+from holdfast.buildbot.shared.reports import Reports
+from holdfast.buildbot.shared.rows import CLASS_NAME, Rows
+from holdfast.buildbot.shared.scheduler import Scheduler, is_scheduling
+from holdfast.buildbot.shared.source import Source
+from holdfast.buildbot.shared.takeover import TAKEN_OVER, Takeovers
+from holdfast.buildbot.shared.transactions import Transactions, under
+from holdfast.buildbot.shared.waits import Waits
+from holdfast.buildbot.shared.wants import CHANGED, Wanted, Wants
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.cluster import ClusterSettings
+    from holdfast.buildbot.shared.members import Sighting
+
+Call = Callable[..., Any]
+
+STOP_S = 30.0
+"""How long a stopping master waits for a database that is away, in seconds."""
+REPORTS_S = 5.0
+"""How long a stopping master sends its last reports, in seconds."""
+NAMES_MAX = 1000
+"""Of each list in the status for operators."""
+
+
+class Shared:
+    """The plug-in's work on a master that shares its database."""
+
+    def __init__(self, master: BuildMaster, settings: ClusterSettings) -> None:
+        self._master = master
+        self._settings = settings
+        self._patches = Patches()
+        self._fence = Patches()
+        self._consumers: list[Any] = []
+        self._configured = Wanted()
+        self._ids: dict[tuple[Call, str], int] = {}
+        self._was_active = False
+        self._handing_over: defer.Deferred[None] | None = None
+        self._is_joined = False
+
+    async def start(self) -> None:
+        """Joins the other masters. Does not wait for the cluster.
+
+        Raises:
+            buildbot.config.ConfigErrors: the database cannot check fences.
+        """
+        master = self._master
+        why = await master.db.pool.do(dialects.unfit, master.db.model.metadata.tables)
+        if why is not None:
+            raise config.ConfigErrors([f"Holdfast: {why}"])
+        master.masterid = await master.db.masters.findMasterId(name=master.name)
+        await self._create_parts()
+        await master.db.pool.do_with_transaction(self._membership.join)
+        self._is_joined = True
+        self._install()
+        self._link = Link(master, self._settings, self._site)
+        self._pulse.start(self._settings.lease)
+        await self._wants.load()
+        await self._expect(master.config)
+        await self._listen()
+        await messages.resubscribe_reporters(master)
+        await self._claims.adopt(self._patches, master.scheduler_manager, self._hold_scheduler)
+        await self._claims.adopt(self._patches, master.change_svc, self._hold_source)
+        await self._claims.adopt(self._patches, master.service_manager, self._hold_one)
+        self._reports.start()
+        for loop in self._loops:
+            loop.start()
+        note(f"sharing the database as master {master.masterid}, epoch {self._membership.epoch}")
+
+    async def stop(self) -> None:
+        """Gives Buildbot its own rules back, if the plug-in is removed from a running master."""
+        if not self._is_joined or self._handing_over is not None:
+            return
+        await self._claims.hand_back()
+        await self._drain_reports()
+        await self._wants.leave()
+        self._patches.undo()
+        await messages.resubscribe_reporters(self._master)
+        await self._leave()
+
+    async def reconfigure(self, settings: ClusterSettings) -> None:
+        """Applies new settings. The master keeps its claims and its builds."""
+        if settings == self._settings:
+            return
+        # Equipped only, because a source that is added later asks the new link itself.
+        sources = [one.service for one in self._claims.holders(Source) if one.is_equipped]
+        for service in sources:
+            self._link.poll_requests.remove(service)
+        await self._link.close()
+        self._settings = settings
+        self._membership.configure(settings)
+        self._link = Link(self._master, settings, self._site)
+        self._pulse.start(settings.lease)
+        for service in sources:
+            self._link.poll_requests.install(service)
+
+    def owned(self) -> set[str]:
+        """The names of the change sources that this master runs."""
+        return set(self._claims.active(self._claims.sources))
+
+    def lease_id(self) -> int | None:
+        """See :class:`.pulse.Listener`."""
+        return self._link.lease_id
+
+    def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
+        """See :class:`.pulse.Listener`."""
+        self._peers.sighted(others, seconds)
+
+    def database_changed(self, is_answering: bool) -> None:
+        """See :class:`.pulse.Listener`."""
+        if is_answering:
+            note("the database answers again")
+            self._link.resume()
+            self._claims.loop.wake()
+            return
+        self._link.suspend("lets other masters take over: its database does not answer")
+        # No fence stops these, and this master would not learn that it has lost them.
+        for holder in self._claims.holders(Holder):
+            if holder.table is self._claims.ones and holder.tenure is not None:
+                holder.lost(holder.tenure)
+
+    async def _create_parts(self) -> None:
+        master = self._master
+        members, fences, claims, ledgers, self._marks, wants = [
+            await Rows.named(master, name)
+            for name in ("members", "fences", "claims", "ledgers", "marks", "wants")
+        ]
+        site = await master.db.state.getObjectId("site", CLASS_NAME)
+        self._site = await master.db.state.atomicCreateState(
+            site, "id", lambda: secrets.token_hex(8)
+        )
+        self._membership = Membership(master, master.masterid, members, fences)
+        self._membership.configure(self._settings)
+        self._transactions = Transactions(master.db.pool, self._membership)
+        self._pulse = Pulse(master.reactor, self._membership, self)
+        self._peers = Peers()
+        self._claims = Claims(master, claims)
+        self._takeovers = Takeovers(
+            master, self._membership, self._peers, self._claims, lambda: self._link
+        )
+        self._feed = Feed(master, ledgers)
+        self._feeding = Loop(master.reactor, "looking for changes", self._feed_schedulers)
+        self._wants = Wants(master, wants, self._feed, self._marks)
+        self._reports = Reports(master, self._membership, self._peers, self._wants)
+        self._events = Events(master, self._wants, self._reports)
+        self._waits = Waits(master)
+        self._loops = [
+            self._claims.loop,
+            self._takeovers.loop,
+            self._feeding,
+            self._wants.loop,
+            self._waits.loop,
+            Loop(master.reactor, "storing this master's status", self._describe, 0.5),
+        ]
+
+    def _install(self) -> None:
+        master, patches = self._master, self._patches
+        self._fence.set(master.db.pool, "do", self._transactions.do)
+        jobs.install(master, patches)
+        messages.install(master, patches, self._events, self._reports, self._waits)
+        self._events.install(patches)
+        patches.set(master.data.updates, "masterStopped", self._master_stopped)
+        patches.set(master.data.updates, "expireMasters", self._takeovers.expire)
+        self._fence.wrap(master.db.masters, "setMasterState", self._set_master_state)
+        patches.wrap(master, "reconfigServiceWithBuildbotConfig", self._apply)
+        patches.wrap(master, "stopService", self._stop_master)
+        patches.wrap(master.db, "stopService", self._stop_database)
+
+    async def _listen(self) -> None:
+        for callback, filter_ in (
+            (self._claims.loop.wake, RELEASED),
+            (self._wants.loop.wake, CHANGED),
+            (self._reports.loop.wake, QUEUED),
+            (self._taken_over, TAKEN_OVER),
+            (self._feeding.wake, ("changes", None, "new")),
+            (self._feeding.wake, ("buildsets", None, "complete")),
+            (self._feeding.wake, ("schedulers", None, "updated")),
+        ):
+            self._consumers.append(await self._master.mq.startConsuming(callback, filter_))
+
+    async def _leave(self) -> None:
+        self._is_joined = False
+        for consumer in self._consumers:
+            consumer.stopConsuming()
+        await defer.DeferredList([loop.stop() for loop in (*self._loops, self._reports.loop)])
+        self._pulse.stop()
+        self._fence.undo()
+        try:
+            await self._transactions.settled()
+            await self._master.db.pool.do_with_transaction(self._membership.leave)
+        finally:
+            self._membership.close()
+            await self._link.close()
+
+    def _hold_scheduler(self, service: Any) -> Holder:
+        table = self._claims.schedulers
+        if not is_scheduling(service):
+            return Holder(self._master, service, table)
+        return Scheduler(self._master, service, table, self._feed, self._feeding.wake)
+
+    def _hold_source(self, service: Any) -> Holder:
+        return Source(self._master, service, self._claims.sources, self._marks, lambda: self._link)
+
+    def _hold_one(self, service: Any) -> Holder | None:
+        is_one = isinstance(service, HoldfastOne)
+        return Holder(self._master, service, self._claims.ones) if is_one else None
+
+    async def _feed_schedulers(self) -> None:
+        ready = [one for one in self._claims.holders(Scheduler) if one.is_ready]
+        if ready:
+            table = self._master.db.model.schedulers
+            query = sa.select(table.c.id).where(table.c.enabled == 0)
+            disabled = await self._master.db.pool.do(lambda conn: set(conn.scalars(query)))
+            listings = await self._feed.list([one.ledger for one in ready])
+            for one in ready:
+                one.offer(listings, one.service.serviceid not in disabled)
+
+    async def _describe(self) -> None:
+        claims = self._claims
+        status = {
+            "layout": "shared",
+            "schedulers": claims.active(claims.schedulers)[:NAMES_MAX],
+            "change_sources": claims.active(claims.sources)[:NAMES_MAX],
+            "takeover": self._takeovers.last,
+        }
+        await self._link.describe(status)
+
+    def _taken_over(self, _key: Any, message: Any) -> None:
+        if message.get("epoch") == self._membership.epoch:
+            self._membership.exit()
+
+    async def _expect(self, new_config: Any) -> None:
+        """Gives new schedulers their ledgers, before a change source can add a change."""
+        db = self._master.db
+        schedulers = [one for one in new_config.schedulers.values() if is_scheduling(one)]
+        self._configured = Wanted(
+            await self._ids_of(db.schedulers.findSchedulerId, schedulers),
+            await self._ids_of(db.changesources.findChangeSourceId, new_config.change_sources),
+        )
+        self._wants.add(self._configured)
+        await self._wants.exchange()
+        await self._feed.open_ledgers(self._configured.schedulers)
+
+    async def _ids_of(self, find: Call, services: Any) -> frozenset[int]:
+        for service in services:
+            if (find, service.name) not in self._ids:
+                self._ids[find, service.name] = await find(service.name)
+        return frozenset(self._ids[find, service.name] for service in services)
+
+    async def _apply(self, apply: Call, new_config: Any) -> None:
+        await self._expect(new_config)
+        await apply(new_config)
+        if self._is_joined:
+            self._wants.replace(self._configured | self._reports.wanted)
+
+    async def _set_master_state(self, set_state: Call, masterid: int, active: bool) -> Any:
+        if masterid != self._master.masterid:
+            return await set_state(masterid, active)
+        riders = {"riders": {"masters": self._membership.copy_last_active}}
+        has_changed = await under(riders, set_state, masterid, active)
+        if active and has_changed and self._was_active:
+            # A master without the plug-in has given this one up, and ended its builds.
+            self._membership.exit()
+        self._was_active = active
+        return has_changed
+
+    async def _master_stopped(self, name: str, masterid: int) -> None:
+        """Buildbot calls it for this master at the start, and at the stop after the last build."""
+        handing_over = self._handing_over if masterid == self._master.masterid else None
+        if handing_over is not None:
+            await handing_over
+        await self._claims.free(masterid)
+        await clean_up(self._master, masterid, name)
+        if handing_over is not None:
+            await self._drain_reports()
+
+    async def _drain_reports(self) -> None:
+        await self._events.written()
+        await self._reports.drain(REPORTS_S)
+
+    async def _stop_master(self, stop: Call) -> None:
+        if self._handing_over is None:
+            self._transactions.hurry(STOP_S)
+            self._handing_over = spawn(self._claims.hand_over(), "handing over")
+            distributor = self._master.botmaster.brd
+            self._patches.wrap(distributor, "disownServiceParent", self._stop_starting_builds)
+        await stop()
+
+    async def _stop_starting_builds(self, stop: Call) -> None:
+        """Buildbot interrupts the running builds right after this."""
+        await stop()
+        await spawn(retry_running_builds(self._master), "looking at the running builds")
+
+    async def _stop_database(self, stop: Call) -> None:
+        if self._is_joined:
+            await spawn(self._leave(), "leaving")
+        await stop()

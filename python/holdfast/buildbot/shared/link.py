@@ -1,0 +1,113 @@
+"""Everything that a master on a shared database has in the cluster. New settings replace it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from holdfast.buildbot.notes import note
+from holdfast.buildbot.ownership import Ownership
+from holdfast.buildbot.poll_requests import PollRequests
+from holdfast.buildbot.poll_times import PollTimes
+from holdfast.buildbot.shared.bus import Bus
+from holdfast.buildbot.shared.cluster import SharedCluster
+from holdfast.buildbot.shared.loops import spawn
+from holdfast.buildbot.shared.mq import HoldfastMQ
+from holdfast.buildbot.watchdog import Watchdog
+from holdfast.errors import HoldfastError
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.cluster import ClusterSettings
+
+
+class _Lease(Ownership):
+    """A lease without claims: they are in the database."""
+
+    def __init__(self, cluster: SharedCluster) -> None:
+        super().__init__(cluster, self)
+
+    def granted(self, source: str) -> None:
+        raise AssertionError(f"{source!r} was never claimed in the cluster")
+
+    lost = granted
+
+    async def _introduce(self) -> None:
+        await self._cluster.introduce()
+
+
+class Link:
+    """The lease, the messages, and the records for operators. Nothing waits for the cluster.
+
+    Args:
+        master: the master.
+        settings: the plug-in's settings.
+        site: identifies the database.
+    """
+
+    def __init__(self, master: BuildMaster, settings: ClusterSettings, site: str) -> None:
+        self._cluster = SharedCluster(settings, master)
+        self._lease = _Lease(self._cluster)
+        self._watchdog = Watchdog(master.reactor, settings.watchdog, self._lease.abandon_lease)
+        self.poll_times = PollTimes(self._cluster, settings.poll_limit)
+        self.poll_requests = PollRequests(self._cluster)
+        self._described: Any = None
+        self._queue = master.mq.impl
+        self._bus: Bus | None = None
+        if isinstance(self._queue, HoldfastMQ):
+            self._bus = Bus(self._cluster, site, master.masterid, self._queue.deliver)
+            self._queue.bus = self._bus
+        self._lease.start()
+        self._lease.resume()
+        self._watchdog.start()
+        self.poll_requests.start()
+
+    async def close(self) -> None:
+        """Sends the last messages, and ends the lease."""
+        self._watchdog.stop()
+        self.poll_times.stop()
+        self.poll_requests.stop()
+        if self._bus is not None:
+            self._queue.bus = None
+            await self._bus.stop()
+        await self._lease.stop()
+        self._cluster.close()
+
+    @property
+    def lease_id(self) -> int | None:
+        """The id of the master's lease, if it is live."""
+        lease = self._lease.lease
+        return None if lease is None else lease.lease.id
+
+    def suspend(self, why: str) -> None:
+        """Ends the lease, so that other masters can take over."""
+        note(why)
+        spawn(self._lease.suspend(), "ending the lease")
+        spawn(self._cluster.tell(why), "telling why this master has no lease")
+
+    def resume(self) -> None:
+        """Holds a lease again."""
+        self._lease.resume()
+
+    async def live_leases(self) -> set[int] | None:
+        """Returns the ids of all masters' leases, or None if the cluster does not answer."""
+        try:
+            return await self._cluster.live_leases()
+        except HoldfastError:
+            # The lease reports a cluster that is away.
+            return None
+
+    async def describe(self, status: dict[str, Any]) -> None:
+        """Stores what operators see of this master, if it has changed."""
+        described = (self.lease_id, status)
+        if self.lease_id is not None and described != self._described:
+            try:
+                await self._cluster.describe(status)
+                self._described = described
+            except HoldfastError as error:
+                note(f"this master's status is not stored yet: {error}")
+
+    async def forget(self, masterid: int) -> None:
+        """Deletes the last messages of a master that has gone."""
+        if self._bus is not None:
+            await self._bus.forget(masterid)

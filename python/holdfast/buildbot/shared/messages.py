@@ -1,0 +1,58 @@
+"""Connects the layout to Buildbot's message queue, which may be Holdfast's or WAMP."""
+
+from __future__ import annotations
+
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, Callable
+
+from buildbot.reporters.base import ReporterBase
+from twisted.internet import defer
+
+from holdfast.buildbot.shared import jobs
+from holdfast.buildbot.shared.reports import reporter_of
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.events import Events
+    from holdfast.buildbot.shared.patches import Patches
+    from holdfast.buildbot.shared.reports import Reports
+    from holdfast.buildbot.shared.waits import Waits
+
+
+def install(
+    master: BuildMaster, patches: Patches, events: Events, reports: Reports, waits: Waits
+) -> None:
+    """Feeds reporters and schedulers from the database, in place of their subscriptions."""
+
+    def produce(stock: Callable[..., None], key: tuple[str, ...], message: Any) -> None:
+        events.produced(key, message)
+        # Consumers are called at once, and do not belong to the producer's job.
+        Context().run(stock, key, message)
+
+    def start_consuming(
+        stock: Callable[..., Any],
+        callback: Any,
+        filter: Any,  # noqa: A002 - Buildbot's name
+        *args: Any,
+        **kwargs: Any,
+    ) -> Any:
+        reporter, job = reporter_of(callback), jobs.current.get()
+        if reporter is not None:
+            return defer.Deferred.fromCoroutine(reports.subscribe(reporter, tuple(filter)))
+        fed = None if job is None else job.consume(callback, tuple(filter))
+        return stock(callback, filter, *args, **kwargs) if fed is None else defer.succeed(fed)
+
+    patches.wrap(master.mq, "produce", produce)
+    patches.wrap(master.mq, "startConsuming", start_consuming)
+    patches.set(master.mq, "waitUntilEvent", waits.until_event)
+
+
+async def resubscribe_reporters(master: BuildMaster) -> None:
+    """Lets the running reporters subscribe again, after the plug-in was added or removed."""
+    for reporter in master.service_manager:
+        if isinstance(reporter, ReporterBase):
+            for filter_, consumer in list(reporter._event_consumers.items()):
+                await defer.maybeDeferred(consumer.stopConsuming)
+                subscription = await master.mq.startConsuming(reporter._got_event, filter_)
+                reporter._event_consumers[filter_] = subscription

@@ -1,0 +1,337 @@
+"""Holds a scheduler, and feeds it each change exactly once.
+
+The scheduler subscribes to new changes as always. The subscription is fed from the table, oldest
+first, and its :mod:`.ledger` says where to continue. The same holds for the buildsets that a
+``Dependent`` follows. All of the scheduler's work runs as jobs (:mod:`.scheduling`), one at a time.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+from buildbot.interfaces import ITriggerableScheduler
+from buildbot.schedulers.basic import BaseBasicScheduler
+from buildbot.schedulers.dependent import Dependent
+from buildbot.schedulers.forcesched import ForceScheduler
+from buildbot.schedulers.timed import NightlyTriggerable, Timed
+from twisted.internet import defer
+
+from holdfast.buildbot.notes import note, note_failure
+from holdfast.buildbot.shared import jobs
+from holdfast.buildbot.shared.feed import completed
+from holdfast.buildbot.shared.holder import Holder
+from holdfast.buildbot.shared.ledger import Ledger
+from holdfast.buildbot.shared.loops import Loop
+from holdfast.buildbot.shared.scheduling import Scheduling
+from holdfast.buildbot.shared.timers import Timers
+from holdfast.buildbot.shared.transactions import Withheld
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.claim_tables import ClaimTable
+    from holdfast.buildbot.shared.feed import Feed, Listing
+    from holdfast.buildbot.shared.holder import Tenure
+    from holdfast.buildbot.shared.jobs import Call
+
+ATTEMPTS = 3
+"""How often a scheduler may fail on one change before that change is skipped."""
+LAZY_S = 300.0
+"""How often a ledger is written if the scheduler has only ignored changes, in seconds."""
+UPSTREAM = "upstream"
+"""The key of the jobs in which a ``Dependent`` builds. Its activation is one of them."""
+_COMPLETE = ("buildsets", None, "complete")
+
+
+def is_scheduling(service: Any) -> bool:
+    """Whether a scheduler works under a claim. The others are called on any master."""
+    is_triggered = ITriggerableScheduler.providedBy(service) and not isinstance(service, Timed)
+    return not (is_triggered or isinstance(service, ForceScheduler))
+
+
+class Subscription:
+    """Stands for a subscription to Buildbot's message queue."""
+
+    def __init__(self, callback: Call, filter_: tuple[str | None, ...]) -> None:
+        self.callback: Call | None = callback
+        self.filter = filter_
+
+    def stopConsuming(self) -> None:  # noqa: N802
+        """Ends the subscription."""
+        self.callback = None
+
+
+class Scheduler(Holder):
+    """Holds one scheduler.
+
+    Args:
+        master: the master.
+        service: the scheduler.
+        table: has its claim.
+        feed: has its ledger and its changes.
+        look: asks for a call of :meth:`offer`.
+    """
+
+    def __init__(
+        self,
+        master: BuildMaster,
+        service: Any,
+        table: ClaimTable,
+        feed: Feed,
+        look: Callable[[], None],
+    ) -> None:
+        super().__init__(master, service, table)
+        self.feed = feed
+        self._look = look
+        self.ledger = Ledger({})
+        self._ledger_of: Tenure | None = None
+        self._written = self.ledger
+        self._written_at = 0.0
+        self._subscriptions: list[Subscription] = []
+        self._listings: Mapping[str, Listing] = {}
+        self._failures: dict[str, int] = {}
+        self._job: Scheduling | None = None
+        self.turn = defer.DeferredLock()
+        """Held while a job runs."""
+        self.is_enabled = True
+        """What the database said last; a user can disable a scheduler on any master."""
+        self._loop = Loop(master.reactor, f"feeding {service.name!r}", self._round, None)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the scheduler is active, and its ledger is loaded."""
+        tenure = self.tenure
+        is_held = tenure is not None and not tenure.is_over and self._ledger_of is tenure
+        return is_held and self.service.active
+
+    def adopt(self) -> None:
+        """See :meth:`Holder.adopt`."""
+        super().adopt()
+        service, wrap = self.service, self.patches.wrap
+        wrap(service, "activate", self._activate)
+        wrap(service, "deactivate", self._deactivate_between_jobs)
+        wrap(service, "startConsumingChanges", self._start_consuming)
+        wrap(service, "gotChange", self._got_change)
+        wrap(service, "addBuildsetForChanges", self._add_for_changes)
+        wrap(service, "addBuildsetForSourceStamps", self._in_a_job)
+        if not isinstance(service, NightlyTriggerable):
+            wrap(service, "setState", self._in_a_job)
+        self.patches.set(service, "startConsumingEnableEvents", lambda: defer.succeed(None))
+        if isinstance(service, BaseBasicScheduler):
+            wrap(service, "stableTimerFired", Timers(self).stable)
+        if isinstance(service, Timed):
+            wrap(service, "_actuate", Timers(self).timed)
+
+    async def hand_back(self) -> None:
+        """Handles the newest changes first: Buildbot will not look for them."""
+        async with self.turn:
+            await self.catch_up()
+        await super().hand_back()
+
+    def deactivated(self) -> None:
+        """Makes the scheduler forget what the next owner may change."""
+        service = self.service
+        self._loop.stop()
+        self._subscriptions = []
+        if service._enable_consumer:
+            # It would activate the scheduler again without a claim.
+            service._enable_consumer.stopConsuming()
+            service._enable_consumer = None
+        service.enabled = True
+        self._forget_cached_state()
+
+    def subscribe(self, callback: Call, filter_: tuple[str | None, ...]) -> Subscription | None:
+        """Returns a subscription if such messages can be read from the database."""
+        is_new = filter_ in (("changes", None, "new"), ("buildsets", None, "new"))
+        if not is_new and not (filter_ == _COMPLETE and isinstance(self.service, Dependent)):
+            return None
+        self._subscriptions = [one for one in self._subscriptions if one.callback is not None]
+        self._subscriptions.append(Subscription(callback, filter_))
+        self._look()
+        return self._subscriptions[-1]
+
+    def offer(self, listings: Mapping[str, Listing], is_enabled: bool) -> None:
+        """Takes in what the database has now."""
+        self._listings, self.is_enabled = listings, is_enabled
+        self._loop.wake()
+
+    async def catch_up(self) -> None:
+        """Handles all changes that the database has now. The caller has the :attr:`turn`."""
+        if self.is_ready:
+            await self._handle(await self.feed.list([self.ledger]))
+
+    async def work(
+        self, key: str | None, function: Call, done: Callable[[Ledger], Ledger] | None = None
+    ) -> Any:
+        """Runs a function as a job, and stores its state. The caller has the :attr:`turn`.
+
+        ``done`` marks the job's subject as handled.
+        """
+        assert self.tenure is not None, "jobs run between a claim and its release"
+        job = self._job = Scheduling(self, self.tenure, key)
+        try:
+            result = await job.run(function)
+            for got_change in job.got_changes:
+                await got_change
+            ledger = (self.ledger if done is None else done(self.ledger)).finished(key)
+            # An ignored change needs no write: the next owner would ignore it, too.
+            is_ignored = not (job.got_changes or job.held or key in self.ledger.made)
+            if done is None or not is_ignored:
+                await job.finish(lambda conn: job.record(conn, ledger))
+                self._written, self._written_at = ledger, time.monotonic()
+            self.ledger = ledger
+        except Exception:
+            self._forget_cached_state()
+            raise
+        finally:
+            job.is_over = True
+            self._job = None
+        return result
+
+    async def _round(self) -> None:
+        if self.is_ready and self.is_enabled != self.service.enabled:
+            key = ("schedulers", str(self.service.serviceid), "updated")
+            await self.service._enabledCallback(key, {"enabled": self.is_enabled})
+        async with self.turn:
+            try:
+                await self._handle(self._listings)
+                if self.is_ready and time.monotonic() > self._written_at + LAZY_S:
+                    await self._write_ledger()
+            except Withheld as error:
+                note(f"{self.service.name!r} stops scheduling: {error}")
+
+    async def _handle(self, listings: Mapping[str, Listing]) -> None:
+        for table, listing in listings.items():
+            if self.is_ready and listing.floor <= self.ledger.cursors[table].floor:
+                await self._handle_table(table, listing)
+        if self.is_ready and self._callbacks(_COMPLETE):
+            for bsid in await completed(self.master, self.service._cached_upstream_bsids or ()):
+                if bsid in (self.service._cached_upstream_bsids or ()):
+                    message = await self.master.data.get(("buildsets", str(bsid)))
+                    await self._deliver(UPSTREAM, _COMPLETE, bsid, message, None)
+
+    async def _handle_table(self, table: str, listing: Listing) -> None:
+        filter_ = (table, None, "new")
+        if not self._callbacks(filter_):
+            # It is disabled, or needs none. During a reconfiguration it may subscribe again.
+            if listing.ids and not self.master.initLock.locked:
+                self.ledger = self.ledger.skipped(table, listing.ids[-1])
+            return
+        for id_ in self.ledger.cursors[table].open(listing.ids):
+            message = await self.feed.message(table, id_)
+            if not (self.is_ready and self._callbacks(filter_)):
+                return
+
+            def done(ledger: Ledger, id_: int = id_) -> Ledger:
+                return ledger.moved(table, ledger.cursors[table].after(id_, int(time.time())))
+
+            if not await self._deliver(f"{table}/{id_}", filter_, id_, message, done):
+                return
+        self.ledger = self.ledger.moved(table, self.ledger.cursors[table].aged(listing.at))
+
+    async def _deliver(
+        self,
+        key: str,
+        filter_: tuple[str | None, ...],
+        id_: int,
+        message: Any,
+        done: Callable[[Ledger], Ledger] | None,
+    ) -> bool:
+        """Runs the subscribers as one job; returns False if it must be tried again."""
+
+        async def call() -> None:
+            for callback in self._callbacks(filter_) if message is not None else ():
+                await defer.maybeDeferred(callback, (filter_[0], str(id_), filter_[2]), message)
+
+        try:
+            await self.work(key, call, done)
+        except Withheld:
+            raise
+        except Exception as error:
+            attempts = self._failures[key] = self._failures.get(key, 0) + 1
+            doing = f"{self.service.name!r} handled {filter_[0]}/{id_}"
+            note_failure(defer.fail(error), f"{doing} (attempt {attempts} of {ATTEMPTS})")
+            if attempts < ATTEMPTS:
+                return False
+            note(f"{self.service.name!r} skips {filter_[0]}/{id_}")
+            skip = self.service._removeUpstreamBuildsets if key == UPSTREAM else lambda _ids: None
+            await self.work(key, lambda: skip([id_]), done)
+        self._failures.pop(key, None)
+        return True
+
+    def _callbacks(self, filter_: tuple[str | None, ...]) -> list[Call]:
+        found = (one.callback for one in self._subscriptions if one.filter == filter_)
+        return [callback for callback in found if callback is not None]
+
+    async def _write_ledger(self) -> None:
+        if self.ledger != self._written:
+            await self.work(None, lambda: None)
+
+    def _forget_cached_state(self) -> None:
+        for name in ("_lastCodebases", "_cached_upstream_bsids"):
+            if getattr(self.service, name, None) is not None:
+                setattr(self.service, name, None)
+
+    async def _activate(self, activate: Call) -> None:
+        async with self.turn:
+            tenure = self.tenure
+            if tenure is None:
+                return
+            if self._ledger_of is not tenure:
+                read = self.feed.read_ledger
+                self.ledger = await self.master.db.pool.do(
+                    read, tenure.serviceid, self.service.name
+                )
+                self._ledger_of, self._listings = tenure, {}
+            try:
+                await self.work(UPSTREAM, activate)
+            except Withheld as error:
+                note(f"{self.service.name!r} is not activated: {error}")
+            finally:
+                self.is_enabled = self.service.enabled
+                self._loop.start()
+                self._look()
+
+    async def _deactivate_between_jobs(self, deactivate: Call) -> None:
+        async with self.turn:
+            tenure = self.tenure
+            if tenure is None or self._ledger_of is not tenure:
+                await defer.maybeDeferred(deactivate)
+            else:
+                await self.work(None, deactivate)
+
+    def _start_consuming(self, start: Call, *args: Any, **kwargs: Any) -> Any:
+        if self.tenure is None:
+            return start(*args, **kwargs)
+        # Also called by a reconfiguration. A job that is over only names the scheduler.
+        job = Scheduling(self, self.tenure, None)
+        job.is_over = True
+        return job.run(start, *args, **kwargs)
+
+    def _got_change(self, got_change: Call, *args: Any, **kwargs: Any) -> Any:
+        job = self._job
+        if job is None or job.key in (None, UPSTREAM):
+            return got_change(*args, **kwargs)
+        job.got_changes.append(job.run(got_change, *args, **kwargs))
+        return defer.succeed(None)
+
+    def _add_for_changes(self, add: Call, *args: Any, **kwargs: Any) -> Any:
+        if self._job is not None and jobs.current.get() is self._job:
+            self._job.building = tuple(kwargs.get("changeids") or ())
+        return add(*args, **kwargs)
+
+    async def _in_a_job(self, method: Call, *args: Any, **kwargs: Any) -> Any:
+        """Fences a call from a subclass's own timer, or from a callback that lost the context."""
+
+        def call() -> Any:
+            return method(*args, **kwargs)
+
+        if self._job is not None:
+            return await self._job.run(call)
+        async with self.turn:
+            if self.tenure is not None and self._ledger_of is self.tenure:
+                return await self.work(None, call)
+        return await defer.maybeDeferred(call)

@@ -1,0 +1,39 @@
+"""Finds the combinations in a ``master.cfg`` that cannot work, for ``buildbot checkconfig``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from holdfast.buildbot.shared.one import HoldfastOne
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+MQ_TYPE = "holdfast"
+_PLUGIN = "util.Holdfast(…, database='shared') in c['services']"
+
+
+def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
+    """Yields an error for each setting of a master that does not fit the plug-in's layout."""
+    mq = config.mq.get("type")
+    if not is_shared:
+        if mq == MQ_TYPE:
+            yield f"c['mq'] = {{'type': 'holdfast'}} needs {_PLUGIN}"
+        for service in config.services.values():
+            if isinstance(service, HoldfastOne):
+                yield f"util.HoldfastOne({service.name!r}) needs {_PLUGIN}"
+        return
+    if not config.multiMaster:
+        yield "database='shared' needs c['multiMaster'] = True"
+    if mq == "simple":
+        yield (
+            "database='shared' needs messages between the masters: "
+            "set c['mq'] = {'type': 'holdfast'}, or use 'wamp'"
+        )
+    # A URL that is a secret is checked when the master starts.
+    url = getattr(getattr(config, "db", None), "db_url", None)
+    if isinstance(url, str) and url.startswith("sqlite"):
+        yield (
+            "database='shared' needs PostgreSQL or MariaDB, not SQLite. SQLite has no row locks "
+            "and no time-out for transactions, so a frozen master would block all others"
+        )

@@ -1,0 +1,203 @@
+"""Holds a change source, so that each change that it polls is added exactly once.
+
+A poll is a job: its progress is stored when it has ended. If the master dies before that, the next
+owner finds the same changes again. So each change is marked in the transaction that adds it, the
+next owner skips one change for each mark, and the marks are deleted together with the progress.
+
+A source that listens, such as ``PBChangeSource``, adds its changes outside of jobs. They come only
+once, so they are never refused.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet import defer
+
+from holdfast.buildbot.activity import polls_of
+from holdfast.buildbot.marks import key_of
+from holdfast.buildbot.notes import note
+from holdfast.buildbot.pollers import poller_of
+from holdfast.buildbot.running_poll import LIMITS_MAX, RunningPoll
+from holdfast.buildbot.shared.claim_tables import ClaimLost
+from holdfast.buildbot.shared.holder import Holder
+from holdfast.buildbot.shared.jobs import Call, Job
+from holdfast.buildbot.shared.loops import spawn
+from holdfast.buildbot.shared.transactions import Withheld, under
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    import sqlalchemy as sa
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.claim_tables import ClaimTable
+    from holdfast.buildbot.shared.holder import Tenure
+    from holdfast.buildbot.shared.link import Link
+    from holdfast.buildbot.shared.rows import Rows
+
+
+class _Poll(Job):
+    """One poll of a change source, or its activation."""
+
+    def __init__(self, source: Source, tenure: Tenure, poller: Any = None) -> None:
+        super().__init__(source.master, tenure)
+        self._source = source
+        self._poller = poller
+        self._prefix = f"{tenure.serviceid}/"
+        self._has_changes = False
+        self._is_partial = False
+
+    async def add_change(self, add: Call, *args: Any, **change: Any) -> Any:
+        key, source = key_of(change), self._source
+        self._has_changes = source.has_marks = True
+        if source.inherited[key] > 0:
+            source.inherited[key] -= 1
+            note(f"change {change.get('revision')} was already added")
+            return None
+
+        def mark(conn: sa.Connection, result: Any) -> None:
+            changeid = result.inserted_primary_key[0]
+            source.marks.add(conn, {f"{self._prefix}{changeid}": json.dumps(key)})
+
+        return await under({"riders": {"changes": mark}}, add, *args, **change)
+
+    async def get_state(self, get: Call, objectid: int, name: str, *args: Any, **kw: Any) -> Any:
+        self._source.has_state = True
+        return await super().get_state(get, objectid, name, *args, **kw)
+
+    async def set_state(self, set_: Call, objectid: int, name: str, value: Any) -> None:
+        if self._poller is not None and not self._poller.running and isinstance(value, dict):
+            # A GitPoller that is stopped early stores only the branches that it has reached.
+            before = await self.master.db.state.getState(objectid, name, {})
+            value = {**before, **value} if isinstance(before, dict) else value
+            self._is_partial = True
+        await super().set_state(set_, objectid, name, value)
+
+    async def end(self) -> None:
+        """Stores the progress. The marks go with it if it covers their changes."""
+        source = self._source
+        is_covered = bool(self.held) or (self._has_changes and not source.has_state)
+        if self._poller is None or self._is_partial or not (is_covered and source.has_marks):
+            await self.finish()
+        else:
+            await self.finish(lambda conn: source.marks.clear(conn, self._prefix))
+            source.inherited, source.has_marks = Counter(), False
+
+
+class Source(Holder):
+    """Holds one change source.
+
+    Args:
+        master: the master.
+        service: the change source.
+        table: has its claim.
+        marks: rows named ``SOURCE/CHANGE`` by their ids, with a hash of the change.
+        link: returns the current link to the cluster.
+    """
+
+    def __init__(
+        self,
+        master: BuildMaster,
+        service: Any,
+        table: ClaimTable,
+        marks: Rows,
+        link: Callable[[], Link],
+    ) -> None:
+        super().__init__(master, service, table)
+        self.marks = marks
+        self._link = link
+        self.inherited: Counter[str] = Counter()
+        """The marks of earlier owners that no change has matched yet."""
+        self.has_marks = False
+        self.has_state = False
+        self._adapter: Any = None
+        self._running: set[RunningPoll] = set()
+
+    @property
+    def is_equipped(self) -> bool:
+        """Whether the poller is adapted, which happens at its first claim."""
+        return self._adapter is not None
+
+    def adopt(self) -> None:
+        """See :meth:`Holder.adopt`."""
+        super().adopt()
+        self.patches.wrap(self.service, "activate", self._activate)
+
+    async def hand_over(self) -> None:
+        """Waits for a running poll until that is overdue, and then cancels it."""
+        for running in self._running:
+            running.cancel_after(self._link().poll_times.limit)
+        await super().hand_over()
+
+    def _equip(self) -> None:
+        """Adapts the poller. It must have a master and be configured by now."""
+        service = self.service
+        self._adapter = poller_of(service)
+        self._link().poll_requests.install(service)
+        for poller in polls_of(service):
+            self.patches.wrap(poller, "fn", functools.partial(self._poll, poller))
+
+    def _let_go(self) -> None:
+        if self._adapter is not None:
+            self._link().poll_requests.remove(self.service)
+            self._adapter.remove()
+        super()._let_go()
+
+    async def _claim(self) -> bool:
+        if self._adapter is None:
+            self._equip()
+        return await super()._claim()
+
+    async def _activate(self, activate: Call) -> None:
+        tenure = self.tenure
+        assert tenure is not None, "Buildbot activates a service after its claim"
+        marks = await self.master.db.pool.do(self.marks.all, f"{tenure.serviceid}/")
+        self.inherited, self.has_marks = Counter(map(json.loads, marks.values())), bool(marks)
+        job = _Poll(self, tenure)
+        try:
+            await job.run(self._adapter.activating)
+            await job.run(activate)
+            await job.end()
+        except Withheld as error:
+            note(f"{self.service.name!r} is not activated: {error}")
+        finally:
+            job.is_over = True
+        if polls_of(self.service):
+            self._link().poll_times.activated(self.service)
+        if self.is_heir and hasattr(self.service, "force"):
+            self.service.force()
+
+    async def _poll(self, poller: Any, function: Call, _service: Any) -> None:
+        tenure, times = self.tenure, self._link().poll_times
+        if tenure is None or tenure.is_over:
+            return
+        job = _Poll(self, tenure, poller)
+        running = RunningPoll(self.service, lambda: self.lost(tenure))
+
+        async def poll() -> None:
+            await job.run(running.start, function, self.service)
+            if tenure.is_over:
+                raise ClaimLost(self.service.name)
+            await job.run(self._adapter.polled)
+            await job.end()
+
+        def overdue() -> None:
+            if not self.is_resting:
+                running.cancel_after(LIMITS_MAX * times.limit)
+            # The deactivation waits for the poll, and this master claims again only after that.
+            self.lost(tenure)
+            spawn(self._release(), f"releasing {self.service.name!r}")
+
+        self._running.add(running)
+        try:
+            await times.timed(self.service, poll, overdue)
+        except (Withheld, defer.CancelledError) as error:
+            note(f"the progress of {self.service.name!r} is not stored: {error!r}")
+        finally:
+            job.is_over = True
+            self._running.discard(running)
+            running.end()

@@ -1,0 +1,91 @@
+"""Combinations that cannot work are refused with their reason."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+import pytest
+from buildbot.config.errors import ConfigErrors, capture_config_errors
+from buildbot.config.master import MasterConfig
+from buildbot.schedulers.basic import AnyBranchScheduler
+from buildbot.schedulers.triggerable import Triggerable
+
+from holdfast.buildbot import Holdfast, HoldfastOne, internals
+
+from .parts import Bot
+
+
+def shared(**settings):
+    return Holdfast("127.0.0.1:1", **{"database": "shared", **settings})
+
+
+def load(**changes):
+    site = {"multiMaster": True, "mq": {"type": "holdfast"}, "buildbotNetUsageData": None}
+    site.update(db={"db_url": "postgresql://127.0.0.1:1/none"}, services=[shared()])
+    return MasterConfig.loadFromDict({**site, **changes}, "master.cfg")
+
+
+def test_good_settings_load_without_a_connection():
+    load(services=[shared(build_grace=0), HoldfastOne(Bot())])
+    load(services=[shared(build_grace=86_400, poll_limit=0.5)], mq={"type": "wamp"})
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        (lambda: {"db": {"db_url": "sqlite:///state.sqlite"}}, "SQLite has no row locks"),
+        (lambda: {"multiMaster": False}, "needs c['multiMaster'] = True"),
+        (lambda: {"mq": {"type": "simple"}}, "needs messages between the masters"),
+        (lambda: {"services": []}, "'holdfast'} needs util.Holdfast(…, database='shared')"),
+        (lambda: {"services": [shared(database="separate")]}, "'holdfast'} needs util.Holdfast"),
+        (lambda: {"services": [HoldfastOne(Bot())]}, "util.HoldfastOne('bot') needs"),
+    ],
+)
+def test_conflict_is_an_error(changes, reason):
+    with pytest.raises(ConfigErrors) as raised:
+        load(**changes())
+    assert reason in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("make", "reason"),
+    [
+        (lambda: shared(database="Shared"), "must be 'separate' or 'shared', is 'Shared'"),
+        (lambda: shared(database="postgresql://me:secret@db/ci"), "is a URL, which belongs"),
+        (lambda: shared(build_grace=-1), "build_grace must be 0 to 86,400 s"),
+        (lambda: shared(build_grace=86_401), "build_grace must be 0 to 86,400 s"),
+        (lambda: shared(build_grace="120"), "build_grace must be 0 to 86,400 s"),
+        (lambda: shared(database="separate", build_grace=5), "needs database='shared'"),
+        (lambda: shared(poll_limit=0), "poll_limit must be None or seconds above 0"),
+        (lambda: HoldfastOne(AnyBranchScheduler("s", builderNames=[])), "already run on one"),
+    ],
+)
+def test_bad_argument_is_an_error(make, reason):
+    with capture_config_errors() as errors:
+        make()
+    [error] = errors.errors
+    assert reason in error
+
+
+def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
+    assert (
+        internals.complaint([*internals.SHARED, *internals.SEPARATE, internals.POLLERS], []) is None
+    )
+    monkeypatch.delattr(Triggerable, "_buildset_complete_cb")
+    with pytest.raises(ConfigErrors, match=r"lacks: Triggerable\._buildset_complete_cb\."):
+        load()
+    load(services=[shared(database="separate")], mq={"type": "simple"})
+
+
+def test_all_private_attributes_of_others_are_listed():
+    ours, used = set(), set()
+    for path in Path(internals.__file__).parent.rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Attribute):
+                is_own = isinstance(node.value, ast.Name) and node.value.id == "self"
+                (ours if is_own else used).add(node.attr)
+    listed = str([internals.SHARED, internals.SEPARATE, internals.POLLERS])
+    private = {name for name in used - ours if name[0] == "_" and name[1] != "_"}
+    # Those of os and of named tuples.
+    assert {name for name in private if name not in listed} == {"_exit", "_replace"}
