@@ -28,6 +28,7 @@ _BOTH = {
     "db.pool:DBThreadPool": "do",
     "master:BuildMaster": "initLock change_svc scheduler_manager",
     "mq.connector:MQConnector": "classes setup",
+    "util.watchdog:Watchdog": "_delayed_call",
     "util.poll:_Descriptor": "__get__",
     "util.poll:Poller": "fn running _currently_executing _run_complete_deferreds",
     "util.service:BuildbotServiceManager": "get_service_config reconfigServiceWithBuildbotConfig",
@@ -45,6 +46,8 @@ SEPARATE = (
 SHARED = (
     _BOTH,
     {
+        "changes.gerritchangesource:GerritHttpEventLogPollerConnector": "_on_lines_received_cb",
+        "changes.gerritchangesource:GerritSshStreamEventsConnector": "on_line_received_cb",
         "data.masters:Master": "masterStopped expireMasters",
         "db.base:DBConnectorComponent": "doBatch",
         "db.buildrequests:BuildRequestsConnectorComponent": "_unclaim_buildrequests_for_master",
@@ -60,7 +63,8 @@ SHARED = (
         "schedulers.base:ReconfigurableBaseScheduler": """_enable_consumer _enabledCallback
             startConsumingEnableEvents""",
         "schedulers.basic:BaseBasicScheduler": "_stable_timers stableTimerFired",
-        "schedulers.dependent:Dependent": "_cached_upstream_bsids _removeUpstreamBuildsets",
+        "schedulers.dependent:Dependent": """_cached_upstream_bsids _removeUpstreamBuildsets
+            _updateCachedUpstreamBuilds""",
         "schedulers.timed:Timed": "_actuate actuateAtTimer _lastCodebases",
         "schedulers.timed:NightlyTriggerable": "_lastTrigger",
         "schedulers.triggerable:Triggerable": "_waiters _buildset_complete_cb",
@@ -71,7 +75,8 @@ SHARED = (
 )
 POLLERS = {
     "changes.gerritchangesource:GerritChangeSource": """_update_last_event_ts _oid _last_event_ts
-        _last_event_ts_saved _last_second_event_hashes _last_second_events _queued_stream_events""",
+        _last_event_ts_saved _last_second_event_hashes _last_second_events _queued_stream_events
+        _stream_connector _poll_connector _stream_activity_watchdog""",
     "changes.gitpoller:GitPoller": "_process_changes _dovccmd lastRev workdir",
     "changes.hgpoller:HgPoller": "_getHead _getRevNodeList _setCurrentRev lastRev",
     "changes.p4poller:P4Source": "last_change",
@@ -88,7 +93,7 @@ def complaint(layout: Iterable[Mapping[str, str]], sources: Iterable[Any]) -> st
     if not missing:
         return None
     return (
-        f"this configuration needs parts that Buildbot {buildbot.version} lacks: "
+        f"this configuration needs parts that are missing with Buildbot {buildbot.version}: "
         f"{', '.join(missing)}. Use Buildbot 4.3 with SQLAlchemy 2, or a later release of Holdfast"
     )
 

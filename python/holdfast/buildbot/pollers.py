@@ -52,6 +52,10 @@ class Poller:
     async def polled(self) -> None:
         """Called after a poll of which nothing was refused."""
 
+    def receivers(self) -> list[tuple[Any, str]]:
+        """Returns the callbacks that handle events and store progress, as object and attribute."""
+        return []
+
     def remove(self) -> None:
         """Restores the change source."""
 
@@ -74,6 +78,10 @@ class _Gerrit(Poller):
         receive = service.eventReceived
         service.eventReceived = lambda event: Deferred.fromCoroutine(self._insist(receive, event))
 
+    def receivers(self) -> list[tuple[Any, str]]:
+        stream, log = self.service._stream_connector, self.service._poll_connector
+        return [(stream, "on_line_received_cb"), *([(log, "_on_lines_received_cb")] if log else [])]
+
     def remove(self) -> None:
         del self.service._update_last_event_ts
         del self.service.deactivate
@@ -87,6 +95,8 @@ class _Gerrit(Poller):
         service._last_second_event_hashes = hashes
         service._last_second_events.clear()
         service._queued_stream_events.clear()
+        # After a deactivation it keeps its cancelled timer, and fails on each line of the stream.
+        service._stream_activity_watchdog._delayed_call = None
 
     async def _insist(self, receive: Callable[[Any], Any], event: Any) -> Any:
         """Handles an event; waits for the database for as long as the change source is active."""
@@ -139,9 +149,28 @@ class _Git(Poller):
         service._process_changes = lambda *args, **kwargs: Deferred.fromCoroutine(
             self._process_changes(*args, **kwargs)
         )
+        self._reconfigure = service.reconfigService
+        service.reconfigService = lambda *args, **kwargs: Deferred.fromCoroutine(
+            self._keep_last(*args, **kwargs)
+        )
 
     def remove(self) -> None:
         del self.service._process_changes
+        del self.service.reconfigService
+
+    async def _keep_last(self, *args: Any, **kwargs: Any) -> None:
+        """Each reconfiguration empties ``lastRev``, and a running poll then skips its commits."""
+        service, last = self.service, self.service.lastRev
+
+        def restore() -> None:
+            if service.lastRev is None and service.doPoll._currently_executing:
+                service.lastRev = last
+
+        reconfiguring = maybeDeferred(self._reconfigure, *args, **kwargs)
+        # Also before it ends: with another interval, it waits for the poll.
+        restore()
+        await reconfiguring
+        restore()
 
     async def activating(self) -> None:
         # Not during a poll: GitPoller skips the commits of a branch whose processing fails.

@@ -122,8 +122,13 @@ class Holdfast(BuildbotService):
 
     def canReconfigWithSibling(self, sibling: Any) -> bool:  # noqa: N802
         """Returns whether the layout can continue. If not, Buildbot replaces the service."""
-        return bool(super().canReconfigWithSibling(sibling)) and (
-            (self.is_shared and sibling.is_shared) or ComparableMixin.isEquivalent(sibling, self)
+        return (
+            bool(super().canReconfigWithSibling(sibling))
+            and self.layout is not None
+            and (
+                (self.is_shared and sibling.is_shared)
+                or ComparableMixin.isEquivalent(sibling, self)
+            )
         )
 
     def startService(self) -> defer.Deferred[None]:  # noqa: N802
@@ -146,10 +151,13 @@ class Holdfast(BuildbotService):
             # Imported only here: it needs a newer SQLAlchemy than the other layout.
             from holdfast.buildbot.shared.layout import Shared
 
-            self.layout = Shared(master, self._settings())
+            # Kept only if it starts, so that the next reconfiguration tries again.
+            shared = Shared(master, self._settings())
+            await shared.start()
+            self.layout = shared
         else:
             self.layout = Separate(master, self._settings())
-        await self.layout.start()
+            await self.layout.start()
 
     def _settings(self) -> ClusterSettings:
         given = {name: value for name, value in self._config_kwargs.items() if value is not None}

@@ -63,6 +63,10 @@ class Server:
             result = conn.execute(sa.text(statement), values)
             return [tuple(row) for row in result] if result.returns_rows else []
 
+    def buildbot_url(self, database, port=None):
+        """The URL for ``master.cfg``."""
+        return self.url(database, port) + self.OPTIONS
+
     def _answers(self):
         try:
             return self.execute("SELECT 1")
@@ -80,6 +84,7 @@ class PostgreSQL(Server):
     ADMIN = "postgres"
     CREATE = "CREATE DATABASE {name}"
     STOP = signal.SIGINT
+    OPTIONS = ""
 
     def url(self, database, port=None):
         """The URL of a database; ``port`` is that of a proxy."""
@@ -92,9 +97,12 @@ class PostgreSQL(Server):
             pytest.skip("PostgreSQL is not installed; Debian has the package postgresql")
         self._programs = Path(initdb).resolve().parent
         self._run(initdb, "-D", "data", "-U", "buildbot", "-A", "trust", "-E", "UTF8", "--no-sync")
+        # In a file, so that a benchmark can override it.
+        with (self.directory / "data/postgresql.conf").open("a") as settings:
+            settings.write("fsync = off\n")
 
     def _command(self):
-        settings = ["listen_addresses=127.0.0.1", "unix_socket_directories=", "fsync=off"]
+        settings = ["listen_addresses=127.0.0.1", "unix_socket_directories="]
         settings += ["max_connections=300", "jit=off"]
         options = [word for setting in settings for word in ("-c", setting)]
         return [self._programs / "postgres", "-D", "data", "-p", str(self.port), *options]
@@ -104,6 +112,7 @@ class MariaDB(Server):
     ADMIN = "mysql"
     CREATE = "CREATE DATABASE {name} CHARACTER SET utf8 COLLATE utf8_bin"
     STOP = signal.SIGTERM
+    OPTIONS = "?storage_engine=InnoDB"
 
     def url(self, database, port=None):
         """The URL of a database; ``port`` is that of a proxy."""

@@ -1,4 +1,4 @@
-"""The guide for Buildbot runs as typed, with the masters that it makes."""
+"""The guide for a database on each master runs as typed, with the masters that it makes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_all_blocks_of_the_guide_run(installed, tmp_path):
     with planned_cluster() as cluster:
         try:
             with Guide(tmp_path, cluster.endpoints, cluster.environment, **installed) as guide:
-                for block in blocks(ROOT / "docs" / "guide-buildbot.md"):
+                for block in blocks(ROOT / "docs" / "guide-buildbot-separate.md"):
                     guide.run(block)
             assert files_with_secret(tmp_path, tmp_path / "master-a/ci.credential") == []
         finally:

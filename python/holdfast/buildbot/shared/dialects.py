@@ -36,9 +36,9 @@ def unfit(conn: sa.Connection, tables: Any) -> str | None:
     if not found:
         return None
     return (
-        "database='shared' needs transactions, and these tables are not InnoDB tables: "
-        f"{', '.join(found)}. Run ALTER TABLE name ENGINE=InnoDB for each of them, and add "
-        "?storage_engine=InnoDB to the URL of the database"
+        f"database='shared' needs transactions, and {len(found)} of Buildbot's tables, such as "
+        f"{found[0]}, are not InnoDB tables. Run ALTER TABLE name ENGINE=InnoDB for each of them, "
+        "and add ?storage_engine=InnoDB to the URL of the database"
     )
 
 
@@ -58,6 +58,11 @@ def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle
     return bool(conn.execute(_WRITE_MARIADB, values).rowcount)
 
 
+def is_read_only(error: sa.exc.DBAPIError) -> bool:
+    """Whether the connection leads to a former primary. Only a new one can reach the current."""
+    return _sqlstate(error.orig) == "25006" or error.orig.args[:1] == (1290,)
+
+
 def is_transient(error: sa.exc.DBAPIError) -> bool:
     """Whether the same transaction can succeed on a new connection."""
     if error.connection_invalidated:
@@ -65,8 +70,12 @@ def is_transient(error: sa.exc.DBAPIError) -> bool:
     cause = error.orig
     if cause.args and isinstance(cause.args[0], int):
         return cause.args[0] in _MARIADB_TRANSIENT
-    code = getattr(cause, "pgcode", None) or getattr(cause, "sqlstate", None)
+    code = _sqlstate(cause)
     if code is None:
         # The driver's own error: the server has not answered.
         return isinstance(error, sa.exc.OperationalError)
-    return bool(code.startswith(_POSTGRESQL_TRANSIENT))
+    return code.startswith(_POSTGRESQL_TRANSIENT)
+
+
+def _sqlstate(cause: Exception) -> str | None:
+    return getattr(cause, "pgcode", None) or getattr(cause, "sqlstate", None)

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 QUEUED = ("holdfast", "reports", "queued")
 """The message that a report waits for another master."""
+_FREE = '{"master":null'
 _IN_TRANSACTION = (("builds", None, "finished"), ("buildsets", None, "complete"))
 
 Texts = dict[int, dict[str, str]]
@@ -96,6 +97,7 @@ class Events:
     def _announce(self, texts: Texts) -> None:
         if texts:
             self._reports.loop.wake()
+        if any(text.startswith(_FREE) for rows in texts.values() for text in rows.values()):
             self._master.mq.produce(QUEUED, {})
 
     def _texts(self, key: batches.Key, message: Any) -> Texts:

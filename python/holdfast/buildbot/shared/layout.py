@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 Call = Callable[..., Any]
 
-STOP_S = 30.0
+STOP_S = 20.0
 """How long a stopping master waits for a database that is away, in seconds."""
 REPORTS_S = 5.0
 """How long a stopping master sends its last reports, in seconds."""
@@ -60,12 +60,13 @@ class Shared:
         self._settings = settings
         self._patches = Patches()
         self._fence = Patches()
-        self._consumers: list[Any] = []
         self._configured = Wanted()
         self._ids: dict[tuple[Call, str], int] = {}
         self._was_active = False
         self._handing_over: defer.Deferred[None] | None = None
         self._is_joined = False
+        self._is_tidy = True
+        """False if the clean-up at the stop has failed. The member row then stays for an heir."""
 
     async def start(self) -> None:
         """Joins the other masters. Does not wait for the cluster.
@@ -79,18 +80,27 @@ class Shared:
             raise config.ConfigErrors([f"Holdfast: {why}"])
         master.masterid = await master.db.masters.findMasterId(name=master.name)
         await self._create_parts()
-        await master.db.pool.do_with_transaction(self._membership.join)
-        self._is_joined = True
-        self._install()
         self._link = Link(master, self._settings, self._site)
+        try:
+            await self._join()
+        except Exception:
+            # A member without beats would be taken over.
+            await spawn(self._withdraw(), "leaving after a failed start")
+            raise
+
+    async def _join(self) -> None:
+        master = self._master
+        self._is_joined = True
+        await master.db.pool.do_with_transaction(self._membership.join)
+        self._install()
         self._pulse.start(self._settings.lease)
         await self._wants.load()
         await self._expect(master.config)
-        await self._listen()
         await messages.resubscribe_reporters(master)
         await self._claims.adopt(self._patches, master.scheduler_manager, self._hold_scheduler)
         await self._claims.adopt(self._patches, master.change_svc, self._hold_source)
         await self._claims.adopt(self._patches, master.service_manager, self._hold_one)
+        await self._listen()
         self._reports.start()
         for loop in self._loops:
             loop.start()
@@ -98,14 +108,11 @@ class Shared:
 
     async def stop(self) -> None:
         """Gives Buildbot its own rules back, if the plug-in is removed from a running master."""
-        if not self._is_joined or self._handing_over is not None:
-            return
-        await self._claims.hand_back()
-        await self._drain_reports()
-        await self._wants.leave()
-        self._patches.undo()
-        await messages.resubscribe_reporters(self._master)
-        await self._leave()
+        if self._is_joined and self._master.running:
+            await self._claims.hand_back()
+            await self._drain_reports()
+            await self._wants.leave()
+            await self._withdraw()
 
     async def reconfigure(self, settings: ClusterSettings) -> None:
         """Applies new settings. The master keeps its claims and its builds."""
@@ -169,7 +176,7 @@ class Shared:
         )
         self._feed = Feed(master, ledgers)
         self._feeding = Loop(master.reactor, "looking for changes", self._feed_schedulers)
-        self._wants = Wants(master, wants, self._feed, self._marks)
+        self._wants = Wants(master, wants, self._feed, self._marks, self._membership)
         self._reports = Reports(master, self._membership, self._peers, self._wants)
         self._events = Events(master, self._wants, self._reports)
         self._waits = Waits(master)
@@ -196,6 +203,11 @@ class Shared:
         patches.wrap(master.db, "stopService", self._stop_database)
 
     async def _listen(self) -> None:
+        """Subscribes for good, after the services have ended their subscriptions.
+
+        With WAMP, the end of a topic's last subscription also ends those that are just being made
+        (autobahn 26.10). A stopped loop ignores its messages.
+        """
         for callback, filter_ in (
             (self._claims.loop.wake, RELEASED),
             (self._wants.loop.wake, CHANGED),
@@ -205,18 +217,23 @@ class Shared:
             (self._feeding.wake, ("buildsets", None, "complete")),
             (self._feeding.wake, ("schedulers", None, "updated")),
         ):
-            self._consumers.append(await self._master.mq.startConsuming(callback, filter_))
+            await self._master.mq.startConsuming(callback, filter_)
+
+    async def _withdraw(self) -> None:
+        await self._claims.hand_back()
+        self._patches.undo()
+        await messages.resubscribe_reporters(self._master)
+        await self._leave()
 
     async def _leave(self) -> None:
         self._is_joined = False
-        for consumer in self._consumers:
-            consumer.stopConsuming()
         await defer.DeferredList([loop.stop() for loop in (*self._loops, self._reports.loop)])
         self._pulse.stop()
         self._fence.undo()
         try:
             await self._transactions.settled()
-            await self._master.db.pool.do_with_transaction(self._membership.leave)
+            if self._is_tidy:
+                await self._master.db.pool.do_with_transaction(self._membership.leave)
         finally:
             self._membership.close()
             await self._link.close()
@@ -296,12 +313,21 @@ class Shared:
     async def _master_stopped(self, name: str, masterid: int) -> None:
         """Buildbot calls it for this master at the start, and at the stop after the last build."""
         handing_over = self._handing_over if masterid == self._master.masterid else None
-        if handing_over is not None:
-            await handing_over
+        if handing_over is None:
+            await self._clean_up(name, masterid)
+            return
+        await handing_over
+        try:
+            await self._clean_up(name, masterid)
+            await self._drain_reports()
+        except Exception as error:
+            # With an error here, Buildbot would never exit.
+            self._is_tidy = False
+            note(f"stopping without a clean-up, which another master will do: {error}")
+
+    async def _clean_up(self, name: str, masterid: int) -> None:
         await self._claims.free(masterid)
         await clean_up(self._master, masterid, name)
-        if handing_over is not None:
-            await self._drain_reports()
 
     async def _drain_reports(self) -> None:
         await self._events.written()

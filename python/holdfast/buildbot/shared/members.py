@@ -120,7 +120,7 @@ class Membership:
             self.remove(conn, self.masterid, text)
 
     def close(self) -> None:
-        """Closes the connections for beats."""
+        """Closes the idle connections for beats. A later beat opens another."""
         self._engine.dispose()
 
     def copy_last_active(self, conn: sa.Connection, _result: Any = None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 from typing import Any, Callable
 
@@ -25,7 +26,7 @@ class Patches:
         """Replaces a method with ``wrapper``, which gets the method as its first argument."""
         stock = getattr(owner, name)
         call = _deferring(wrapper) if inspect.iscoroutinefunction(wrapper) else wrapper
-        self.set(owner, name, lambda *args, **kwargs: call(stock, *args, **kwargs))
+        self.set(owner, name, functools.wraps(stock)(lambda *a, **kw: call(stock, *a, **kw)))
 
     def undo(self) -> None:
         """Restores all attributes."""
@@ -38,4 +39,8 @@ class Patches:
 
 
 def _deferring(function: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda *args, **kwargs: defer.Deferred.fromCoroutine(function(*args, **kwargs))
+    @functools.wraps(function)
+    def call(*args: Any, **kwargs: Any) -> defer.Deferred[Any]:
+        return defer.Deferred.fromCoroutine(function(*args, **kwargs))
+
+    return call

@@ -19,6 +19,8 @@ T = TypeVar("T")
 
 BEATS_PER_LEASE = 6
 PERIOD_MAX_S = 2.0
+BEATS_MAX = 10
+"""Of beats that wait for the database at once. Each takes a thread and a connection."""
 
 
 class Listener(Protocol):
@@ -48,7 +50,10 @@ class Pulse:
         self._loop = Loop(reactor, "beating", self._tick)
         self._period = PERIOD_MAX_S
         self._lease_s = 0.0
-        self._is_beating = False
+        self._beats = 0
+        self._latest: defer.Deferred[Any] | None = None
+        """The newest beat, until it is answered."""
+        self._waited_s = 0.0
         self._is_stopped = False
         self._unanswered_s = 0.0
         self._is_answering = True
@@ -70,15 +75,29 @@ class Pulse:
             self._is_answering = False
             self._listener.database_changed(False)
         self._unanswered_s += self._period
-        if not self._is_beating:
-            self._is_beating = True
+        self._waited_s += self._period
+        # A connection may hang for minutes after the network is back. A new one would not.
+        is_overdue = self._waited_s >= self._lease_s and self._beats < BEATS_MAX
+        if self._latest is None or is_overdue:
+            self._beats += 1
+            self._waited_s = 0.0
             lease_id = self._listener.lease_id()
-            _in_thread(self._reactor, lambda: self._membership.beat(lease_id)).addBoth(self._beaten)
+            self._latest = _in_thread(self._reactor, lambda: self._beat(lease_id))
+            self._latest.addBoth(self._beaten, self._latest)
 
-    def _beaten(self, result: list[Sighting] | Failure) -> None:
-        self._is_beating = False
-        if self._is_stopped:
+    def _beat(self, lease_id: int | None) -> list[Sighting]:
+        try:
+            return self._membership.beat(lease_id)
+        except sa.exc.DBAPIError:
+            # The connection may lead to a former primary.
+            self._membership.close()
+            raise
+
+    def _beaten(self, result: list[Sighting] | Failure, beat: defer.Deferred[Any]) -> None:
+        self._beats -= 1
+        if self._is_stopped or beat is not self._latest:
             return
+        self._latest = None
         if isinstance(result, Failure):
             if not self._has_failed:
                 error = result.value

@@ -208,10 +208,16 @@ class Scheduler(Holder):
             if self.is_ready and listing.floor <= self.ledger.cursors[table].floor:
                 await self._handle_table(table, listing)
         if self.is_ready and self._callbacks(_COMPLETE):
-            for bsid in await completed(self.master, self.service._cached_upstream_bsids or ()):
-                if bsid in (self.service._cached_upstream_bsids or ()):
-                    message = await self.master.data.get(("buildsets", str(bsid)))
-                    await self._deliver(UPSTREAM, _COMPLETE, bsid, message, None)
+            await self._handle_upstream()
+
+    async def _handle_upstream(self) -> None:
+        service = self.service
+        await service._updateCachedUpstreamBuilds()
+        complete = await completed(self.master, service._cached_upstream_bsids)
+        # One message is enough: a Dependent then handles all of them, in its own order.
+        first = next((bsid for bsid in service._cached_upstream_bsids if bsid in complete), None)
+        if first is not None:
+            await self._deliver(UPSTREAM, _COMPLETE, first, None)
 
     async def _handle_table(self, table: str, listing: Listing) -> None:
         filter_ = (table, None, "new")
@@ -221,14 +227,11 @@ class Scheduler(Holder):
                 self.ledger = self.ledger.skipped(table, listing.ids[-1])
             return
         for id_ in self.ledger.cursors[table].open(listing.ids):
-            message = await self.feed.message(table, id_)
-            if not (self.is_ready and self._callbacks(filter_)):
-                return
 
             def done(ledger: Ledger, id_: int = id_) -> Ledger:
                 return ledger.moved(table, ledger.cursors[table].after(id_, int(time.time())))
 
-            if not await self._deliver(f"{table}/{id_}", filter_, id_, message, done):
+            if not await self._deliver(f"{table}/{id_}", filter_, id_, done):
                 return
         self.ledger = self.ledger.moved(table, self.ledger.cursors[table].aged(listing.at))
 
@@ -237,16 +240,22 @@ class Scheduler(Holder):
         key: str,
         filter_: tuple[str | None, ...],
         id_: int,
-        message: Any,
         done: Callable[[Ledger], Ledger] | None,
     ) -> bool:
         """Runs the subscribers as one job; returns False if it must be tried again."""
 
         async def call() -> None:
-            for callback in self._callbacks(filter_) if message is not None else ():
+            for callback in callbacks:
                 await defer.maybeDeferred(callback, (filter_[0], str(id_), filter_[2]), message)
 
         try:
+            if key == UPSTREAM:
+                message = await self.master.data.get(("buildsets", str(id_)))
+            else:
+                message = await self.feed.message(str(filter_[0]), id_)
+            if not (self.is_ready and self._callbacks(filter_)):
+                return False
+            callbacks = self._callbacks(filter_) if message is not None else []
             await self.work(key, call, done)
         except Withheld:
             raise

@@ -4,8 +4,8 @@ A poll is a job: its progress is stored when it has ended. If the master dies be
 owner finds the same changes again. So each change is marked in the transaction that adds it, the
 next owner skips one change for each mark, and the marks are deleted together with the progress.
 
-A source that listens, such as ``PBChangeSource``, adds its changes outside of jobs. They come only
-once, so they are never refused.
+Gerrit's events reach the next owner, too, so each one is handled as such a job. Other sources that
+listen, such as ``PBChangeSource``, get a change only once: they add it outside of any job.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from holdfast.buildbot.shared.claim_tables import ClaimLost
 from holdfast.buildbot.shared.holder import Holder
 from holdfast.buildbot.shared.jobs import Call, Job
 from holdfast.buildbot.shared.loops import spawn
+from holdfast.buildbot.shared.patches import Patches
 from holdfast.buildbot.shared.transactions import Withheld, under
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 
 
 class _Poll(Job):
-    """One poll of a change source, or its activation."""
+    """One poll of a change source, one event, or its activation."""
 
     def __init__(self, source: Source, tenure: Tenure, poller: Any = None) -> None:
         super().__init__(source.master, tenure)
@@ -50,6 +51,7 @@ class _Poll(Job):
         self._prefix = f"{tenure.serviceid}/"
         self._has_changes = False
         self._is_partial = False
+        self._withheld: Withheld | None = None
 
     async def add_change(self, add: Call, *args: Any, **change: Any) -> Any:
         key, source = key_of(change), self._source
@@ -63,7 +65,13 @@ class _Poll(Job):
             changeid = result.inserted_primary_key[0]
             source.marks.add(conn, {f"{self._prefix}{changeid}": json.dumps(key)})
 
-        return await under({"riders": {"changes": mark}}, add, *args, **change)
+        try:
+            return await under({"riders": {"changes": mark}}, add, *args, **change)
+        except Withheld as error:
+            # Pollers catch it, and would store that they have seen the change.
+            self._withheld = error
+            source.lost(self.tenure)
+            raise
 
     async def get_state(self, get: Call, objectid: int, name: str, *args: Any, **kw: Any) -> Any:
         self._source.has_state = True
@@ -79,9 +87,11 @@ class _Poll(Job):
 
     async def end(self) -> None:
         """Stores the progress. The marks go with it if it covers their changes."""
+        if self._withheld is not None:
+            raise self._withheld
         source = self._source
         is_covered = bool(self.held) or (self._has_changes and not source.has_state)
-        if self._poller is None or self._is_partial or not (is_covered and source.has_marks):
+        if self._is_partial or not (is_covered and source.has_marks):
             await self.finish()
         else:
             await self.finish(lambda conn: source.marks.clear(conn, self._prefix))
@@ -116,6 +126,9 @@ class Source(Holder):
         self.has_state = False
         self._adapter: Any = None
         self._running: set[RunningPoll] = set()
+        self._equipment = Patches()
+        self._listening = Patches()
+        self._receiving = defer.DeferredLock()
 
     @property
     def is_equipped(self) -> bool:
@@ -126,6 +139,10 @@ class Source(Holder):
         """See :meth:`Holder.adopt`."""
         super().adopt()
         self.patches.wrap(self.service, "activate", self._activate)
+
+    def deactivated(self) -> None:
+        """See :meth:`Holder.deactivated`."""
+        self._listening.undo()
 
     async def hand_over(self) -> None:
         """Waits for a running poll until that is overdue, and then cancels it."""
@@ -138,14 +155,21 @@ class Source(Holder):
         service = self.service
         self._adapter = poller_of(service)
         self._link().poll_requests.install(service)
+        if self._adapter.receivers():
+            self._equipment.wrap(service, "deactivate", self._stop_receiving)
         for poller in polls_of(service):
-            self.patches.wrap(poller, "fn", functools.partial(self._poll, poller))
+            self._equipment.wrap(poller, "fn", functools.partial(self._poll, poller))
 
     def _let_go(self) -> None:
         if self._adapter is not None:
             self._link().poll_requests.remove(self.service)
+            self._equipment.undo()
             self._adapter.remove()
         super()._let_go()
+
+    async def _reconfigure(self, reconfigure: Call, sibling: Any) -> None:
+        # It must not wait for a step down, which may wait for a poll that hangs.
+        await defer.maybeDeferred(reconfigure, sibling)
 
     async def _claim(self) -> bool:
         if self._adapter is None:
@@ -160,8 +184,10 @@ class Source(Holder):
         job = _Poll(self, tenure)
         try:
             await job.run(self._adapter.activating)
+            for owner, name in self._adapter.receivers():
+                self._listening.wrap(owner, name, functools.partial(self._receive, tenure))
             await job.run(activate)
-            await job.end()
+            await job.finish()
         except Withheld as error:
             note(f"{self.service.name!r} is not activated: {error}")
         finally:
@@ -170,6 +196,23 @@ class Source(Holder):
             self._link().poll_times.activated(self.service)
         if self.is_heir and hasattr(self.service, "force"):
             self.service.force()
+
+    async def _receive(self, tenure: Tenure, handle: Call, lines: Any) -> None:
+        async with self._receiving:
+            job = _Poll(self, tenure)
+            try:
+                await job.run(handle, lines)
+                await job.end()
+            except Withheld as error:
+                note(f"an event of {self.service.name!r} is left to the next owner: {error}")
+            finally:
+                job.is_over = True
+
+    async def _stop_receiving(self, deactivate: Call) -> None:
+        assert self.tenure is not None, "a service is deactivated before its release"
+        # Its state is dropped: each event has stored the progress, or was refused.
+        await _Poll(self, self.tenure).run(deactivate)
+        await self._receiving.run(lambda: None)
 
     async def _poll(self, poller: Any, function: Call, _service: Any) -> None:
         tenure, times = self.tenure, self._link().poll_times

@@ -90,7 +90,8 @@ class Transactions:
         for fence in membership.fences:
             self._fences.put(fence)
         self.tokens = itertools.count(1)
-        self._give_up_at = float("inf")
+        self._patience_s = PATIENCE_S
+        self._answered_at = time.monotonic()
         self._noted_at = float("-inf")
 
     def do(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> defer.Deferred[T]:
@@ -103,8 +104,8 @@ class Transactions:
         return result
 
     def hurry(self, seconds: float) -> None:
-        """Lets calls fail if the database is still away after so many seconds."""
-        self._give_up_at = time.monotonic() + seconds
+        """Lets calls fail once the database has been away for so many seconds from now on."""
+        self._patience_s, self._answered_at = seconds, time.monotonic()
 
     async def settled(self) -> None:
         """Waits until no call runs. Calls that begin afterwards would wait for good."""
@@ -116,13 +117,18 @@ class Transactions:
         began = time.monotonic()
         for tries in itertools.count():
             try:
-                return attempt()
+                result = attempt()
             except sa.exc.DBAPIError as error:
                 # An error without a statement is one of connecting.
                 is_connecting = isinstance(error, sa.exc.OperationalError) and not error.statement
                 if not (is_connecting or dialects.is_transient(error)):
                     raise
+                if dialects.is_read_only(error):
+                    self._pool.engine.dispose()
                 self._pause(error, began, tries)
+            else:
+                self._answered_at = time.monotonic()
+                return result
         raise AssertionError("the loop has no end")
 
     def _run(self, engine: sa.Engine, terms: Terms, call: Callable[[sa.Connection], Any]) -> Any:
@@ -149,7 +155,7 @@ class Transactions:
     def _pause(self, error: sa.exc.DBAPIError, began: float, tries: int) -> None:
         now = time.monotonic()
         reason = " ".join(str(error.orig).split())
-        if now > min(began + PATIENCE_S, self._give_up_at):
+        if now > began + PATIENCE_S or now > self._answered_at + self._patience_s:
             raise DatabaseAway(f"the database does not answer: {reason}") from error
         if now > self._noted_at + 10:
             self._noted_at = now

@@ -31,16 +31,16 @@ class Waits:
         self._queues: dict[int, Any] = {}
         self.loop = Loop(master.reactor, "looking for work whose message was lost", self._sweep)
 
-    async def until_event(self, filter_: Any, check: Callable[[], Any]) -> Any:
+    async def until_event(self, filter: Any, check_callback: Callable[[], Any]) -> Any:  # noqa: A002
         """Replaces ``mq.waitUntilEvent``, which checks only once and fails on a repeated message.
 
-        Returns the key and the message, or None if ``check`` has returned true.
+        Returns the key and the message, or None if ``check_callback`` has returned true.
         """
         arrived: defer.DeferredQueue[Any] = defer.DeferredQueue()
-        consumer = await self._master.mq.startConsuming(lambda *got: arrived.put(got), filter_)
+        consumer = await self._master.mq.startConsuming(lambda *got: arrived.put(got), filter)
         pause = SWEEP_S
         try:
-            while not await defer.maybeDeferred(check):
+            while not await defer.maybeDeferred(check_callback):
                 try:
                     return await arrived.get().addTimeout(pause, self._master.reactor)
                 except defer.TimeoutError:

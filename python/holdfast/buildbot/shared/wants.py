@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.shared.feed import Feed
+    from holdfast.buildbot.shared.members import Membership
 
 Filter = tuple[Optional[str], ...]
 
@@ -49,6 +50,13 @@ class Wanted:
             self.reporters | other.reporters,
         )
 
+    def __sub__(self, other: Wanted) -> Wanted:
+        return Wanted(
+            self.schedulers - other.schedulers,
+            self.sources - other.sources,
+            self.reporters - other.reporters,
+        )
+
 
 class Wants:
     """This master's row, and a copy of all rows.
@@ -58,9 +66,13 @@ class Wants:
         rows: one for each master, by its id.
         feed: has the ledgers of schedulers.
         marks: the marks of change sources.
+        membership: knows which masters run.
     """
 
-    def __init__(self, master: BuildMaster, rows: Rows, feed: Feed, marks: Rows) -> None:
+    def __init__(
+        self, master: BuildMaster, rows: Rows, feed: Feed, marks: Rows, membership: Membership
+    ) -> None:
+        self._membership = membership
         self._master = master
         self._rows = rows
         self._feed = feed
@@ -71,7 +83,8 @@ class Wants:
         self._mine = Wanted()
         self._written = Wanted()
         self._texts: dict[str, str] = {}
-        self._is_pruning_due = False
+        self._dropped: Wanted | None = None
+        """What the configurations since the last pruning have removed; None if there was none."""
         self.loop = Loop(master.reactor, "reading the other masters' reporters", self.exchange)
 
     async def load(self) -> None:
@@ -85,7 +98,7 @@ class Wants:
 
     def replace(self, wanted: Wanted) -> None:
         """Replaces this master's row, after a configuration was applied."""
-        self._is_pruning_due = True
+        self._dropped = (self._mine | (self._dropped or Wanted())) - wanted
         self._set(wanted)
 
     async def leave(self) -> None:
@@ -93,26 +106,20 @@ class Wants:
         await self.loop.stop()
         pool = self._master.db.pool
         await pool.do_with_transaction(self._rows.delete, str(self._master.masterid))
-        await pool.do_with_transaction(self._prune)
+        await pool.do_with_transaction(self._prune, Wanted())
 
     async def exchange(self) -> None:
         """Writes this master's row if it has changed, and reads all rows."""
         pool, mine, now = self._master.db.pool, self._mine, int(time.time())
+        dropped, self._dropped = self._dropped, None
         is_old = now > self._written.at + RENEWAL_S
         if is_old or mine != self._written:
-            fields = {
-                "schedulers": sorted(mine.schedulers),
-                "sources": sorted(mine.sources),
-                "reporters": list(mine.reporters),
-                "at": now,
-            }
-            text = json.dumps(fields, separators=(",", ":"))
+            text = _text(mine, now)
             await pool.do_with_transaction(self._rows.put, str(self._master.masterid), text)
             self._written = _parse(text)
             self._master.mq.produce(CHANGED, {})
-        if is_old or self._is_pruning_due:
-            self._is_pruning_due = False
-            await pool.do_with_transaction(self._prune)
+        if is_old or dropped is not None:
+            await pool.do_with_transaction(self._prune, dropped or Wanted())
         await self._read()
 
     def _set(self, mine: Wanted) -> None:
@@ -132,7 +139,7 @@ class Wants:
         others = (wanted.reporters for id_, wanted in self.by_master.items() if id_ != me)
         self.reporters = self._mine.reporters.union(*others)
 
-    def _prune(self, conn: sa.Connection) -> None:
+    def _prune(self, conn: sa.Connection, dropped: Wanted) -> None:
         # Read before the rows of the masters, which each master writes first.
         ledgers, marks = self._feed.ledgers.all(conn), self._marks.all(conn)
         db = self._master.db
@@ -140,19 +147,41 @@ class Wants:
         reporters = set(
             conn.scalars(sa.select(objects.id).where(objects.class_name == REPORTS_CLASS))
         )
-        wanted = Wanted()
-        for masterid, text in self._rows.all(conn).items():
-            one = _parse(text)
-            if time.time() > one.at + KEPT_S:
-                self._rows.swap(conn, masterid, text, None)
-            else:
-                wanted |= one
+        wanted = self._prune_masters(conn, dropped)
         for schedulerid in set(map(int, ledgers)) - wanted.schedulers:
             self._feed.ledgers.delete(conn, str(schedulerid))
         for sourceid in {int(name.partition("/")[0]) for name in marks} - wanted.sources:
             self._marks.clear(conn, f"{sourceid}/")
         for objectid in reporters - {objectid for objectid, _ in wanted.reporters}:
             Rows(db, objectid).clear(conn)
+
+    def _prune_masters(self, conn: sa.Connection, dropped: Wanted) -> Wanted:
+        """Deletes old rows, and returns what the others want."""
+        texts, members = self._rows.all(conn), self._membership.ids(conn)
+        wanted = Wanted()
+        for masterid in members.intersection(map(int, texts)):
+            wanted |= _parse(texts[str(masterid)])
+        # What the last running master has dropped is not kept for a spare or a retired one.
+        dropped -= wanted
+        for name, text in texts.items():
+            one = _parse(text)
+            if int(name) not in members and time.time() > one.at + KEPT_S:
+                self._rows.swap(conn, name, text, None)
+                continue
+            if one - dropped != one:
+                self._rows.swap(conn, name, text, _text(one - dropped, one.at))
+            wanted |= one - dropped
+        return wanted
+
+
+def _text(wanted: Wanted, at: int) -> str:
+    fields = {
+        "schedulers": sorted(wanted.schedulers),
+        "sources": sorted(wanted.sources),
+        "reporters": list(wanted.reporters),
+        "at": at,
+    }
+    return json.dumps(fields, separators=(",", ":"))
 
 
 def _parse(text: str) -> Wanted:

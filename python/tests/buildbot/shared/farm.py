@@ -44,6 +44,7 @@ class Host(Master):
         self.farm, self.name, self.options = farm, name, options
         self.ports = farm.owned.enter_context(reserved([0, 1]))
         self.worker = None
+        self._excused = 0
         self.proxy = None
         """Between it and the database, if it has the option ``has_proxy``."""
         if options.pop("has_proxy", False):
@@ -57,7 +58,7 @@ class Host(Master):
         self.options.update(changes)
         port = self.proxy and int(self.proxy.address.rpartition(":")[2])
         settings = {
-            "url": farm.server.url(farm.database, port),
+            "url": farm.server.buildbot_url(farm.database, port),
             "ports": self.ports,
             "workers": [f"worker-{name}" for name in farm.names],
             "plugin": farm.plugin,
@@ -74,6 +75,14 @@ class Host(Master):
         self.signal(1)
         self.wait_log("seconds)")
         assert "configuration update complete" in self.log()[self._log_from :], self.log()[-3000:]
+
+    def excuse_errors(self):
+        """The tracebacks that it has logged so far are expected."""
+        self._excused = len(self.log())
+
+    def errors(self):
+        """The log from the first traceback on that is not excused."""
+        return "".join(self.log()[self._excused :].partition("Traceback")[1:])[:4000]
 
     @property
     def is_running(self):
@@ -286,4 +295,4 @@ class Farm:
         assert set(told) == set(ended)
         assert sum(told.values()) - len(told) <= repeats
         for host in self.hosts:
-            assert "Traceback" not in host.log(), host.log().partition("Traceback")[2][:4000]
+            assert not host.errors()

@@ -8,7 +8,7 @@ import random
 import signal
 
 from buildbot.mq.connector import MQConnector
-from buildbot.plugins import reporters, schedulers, steps, util, worker
+from buildbot.plugins import changes, reporters, schedulers, steps, util, worker
 from buildbot.reporters.base import ReporterBase
 from buildbot.schedulers.basic import AnyBranchScheduler
 from buildbot.util.service import BuildbotService
@@ -109,7 +109,7 @@ def make_lossy(master, share=0.2):
 
 
 def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **options):
-    """Options: ``is_engine``, ``has_reporter``, ``repository``, and ``more`` schedulers."""
+    """The dictionary of ``master.cfg``."""
     site = os.path.dirname(basedir)
     c = {
         "db": {"db_url": url},
@@ -132,11 +132,24 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
     if options.get("is_engine", True):
         _add_engine(c, site, ports[0], workers)
         c["schedulers"] += eval(options.get("more", "[]"))
+    if options.get("has_typical"):
+        # Ten steps, and 30,000 lines of log.
+        factory = util.BuildFactory([steps.ShellCommand(command=["seq", "3000"])] * 10)
+        c["builders"].append(util.BuilderConfig("typical", workernames=workers, factory=factory))
+        wanted = util.ChangeFilter(project="typical")
+        c["schedulers"].append(
+            AnyBranchScheduler("typical", change_filter=wanted, builderNames=["typical"])
+        )
     if options.get("repository"):
         settings = {"branches": ["main"], "pollInterval": options.get("poll_interval", 1)}
         c["change_source"] = [
             StampedGitPoller(options["repository"], name="git", pollAtLaunch=True, **settings)
         ]
+    if options.get("gerrit"):
+        # Its stream comes from the site's own program ssh.
+        os.environ["PATH"] = f"{site}:{os.environ['PATH']}"
+        log = {"http_url": options["gerrit"], "http_poll_interval": 1}
+        c["change_source"].append(changes.GerritChangeSource("here", "me", name="gerrit", **log))
     return c
 
 

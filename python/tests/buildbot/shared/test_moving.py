@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+
 import pytest
 
 from .farm import SUCCESS
@@ -61,7 +63,24 @@ def test_comes_changes_and_goes_by_sighup(farm):
 
 def test_changes_that_stock_has_built_meanwhile_are_not_built_again(farm):
     master, other = farm.hosts
-    master.reconfigure(plugin=farm.plugin)
+    # A start that fails half-way is undone, and the next reconfiguration tries again.
+    master.ask("""
+    from holdfast.buildbot.shared.feed import Feed
+    stock = Feed.open_ledgers
+
+    async def fail(*_):
+        Feed.open_ledgers = stock
+        raise OSError("only once")
+
+    Feed.open_ledgers = fail
+    """)
+    master.write_config(plugin=farm.plugin)
+    master.signal(signal.SIGHUP)
+    master.wait_log("partially applied")
+    assert "members" not in farm.column(ROWS)
+    master.excuse_errors()
+    master.reconfigure()
+    assert "members" in farm.column(ROWS)
     build(farm, "before")
     # Its rows stay, and look like those of a dead master.
     master.kill()

@@ -122,3 +122,16 @@ def test_master_without_its_database_is_taken_over_and_exits(farm):
     farm.wait(lambda: farm.results(held[owner]) == [RETRY, SUCCESS], "it is built again")
     # It has stopped its bot before it exited.
     assert dict(farm.lines("bot")) == {owner.name: "stop", heir.name: "start"}
+
+
+def test_master_stops_without_its_database_and_leaves_the_rest_to_an_heir(farm):
+    stopping, _ = farm.hosts
+    with farm.holding("main"):
+        held = held_on_both(farm, "stops")
+        stopping.ask("from holdfast.buildbot.shared import layout; layout.STOP_S = 1")
+        stopping.proxy.refuse()
+        stopping.stop()
+    stopping.proxy.listen()
+    farm.wait(lambda: farm.results(held[stopping]) == [RETRY, SUCCESS], "it is built again")
+    # Buildbot has logged each call that failed.
+    stopping.excuse_errors()

@@ -176,6 +176,24 @@ def test_poll_that_is_killed_half_way_adds_each_commit_once(farm, master, reposi
     farm.wait(lambda: not farm.sql(marks), "the marks are deleted")
 
 
+def test_reconfiguration_during_a_poll_skips_no_commit(farm, master, repository):
+    added = repository.commit(2)
+    master.ask("""
+    source = master.change_svc.namedServices["git"]
+    run = source._dovccmd
+
+    def reconfigure_first(command, *args, **kwargs):
+        if command != "rev-parse":
+            return run(command, *args, **kwargs)
+        del source._dovccmd
+        return master.reconfig().addCallback(lambda _: run(command, *args, **kwargs))
+
+    source._dovccmd = reconfigure_first
+    source.force()
+    """)
+    farm.wait(lambda: farm.scheduled("all")[-2:] == added, "both are scheduled")
+
+
 def test_report_in_flight_at_a_kill_is_sent_after_it(farm, master):
     farm.settle()
     (farm.path / "die-reporting-finished").touch()
@@ -190,10 +208,46 @@ def test_report_in_flight_at_a_kill_is_sent_after_it(farm, master):
     ) == 1
 
 
+# Buildbot's own signal handler is not installed yet, and calls a method that is not replaced yet.
+def test_stop_during_the_start_keeps_the_ledgers(farm, master):
+    master.stop()
+    with transaction(farm) as conn:
+        insert_change(conn, "between", "quick")
+    config = master.path / "master.cfg"
+    config.write_text("import os; os.kill(os.getpid(), 15)\n" + config.read_text())
+    master.start().process.wait(HANG)
+    with transaction(farm) as conn:
+        insert_change(conn, "after the stop", "quick")
+    master.write_config()
+    farm.start()
+    wanted = ["between", "after the stop"]
+    farm.wait(lambda: farm.scheduled("quick")[-2:] == wanted, "both are scheduled")
+
+
+def test_dependent_tries_again_after_an_error(farm, master):
+    master.ask("""
+    after = master.scheduler_manager.namedServices["after"]
+    add = after.addBuildsetForSourceStamps
+
+    def fail(**_):
+        after.addBuildsetForSourceStamps = add
+        raise OSError("only once")
+
+    after.addBuildsetForSourceStamps = fail
+    """)
+    master.hook("again", "chain")
+    farm.wait(lambda: farm.scheduled("after") == ["again"], "it is scheduled")
+
+
 def test_new_scheduler_starts_at_the_newest_change_and_an_old_one_is_pruned(farm, master):
     ledgers = "SELECT 1 FROM object_state JOIN objects ON id = objectid "
     ledgers += "WHERE objects.name = 'ledgers'"
     before = len(farm.sql(ledgers))
+    # A retired master has had the same schedulers.
+    farm.sql(
+        "INSERT INTO object_state SELECT objectid, '99', value_json FROM object_state "
+        "JOIN objects ON id = objectid WHERE objects.name = 'wants'"
+    )
     master.reconfigure(more="[schedulers.AnyBranchScheduler('new', builderNames=['quick'])]")
     master.hook("newest", "none")
     farm.wait(lambda: farm.scheduled("new"), "it schedules")

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import ast
+import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from buildbot.config.errors import ConfigErrors, capture_config_errors
 from buildbot.config.master import MasterConfig
+from buildbot.reporters.irc import IRC
 from buildbot.schedulers.basic import AnyBranchScheduler
 from buildbot.schedulers.triggerable import Triggerable
 
+import holdfast.buildbot
 from holdfast.buildbot import Holdfast, HoldfastOne, internals
+from tests.support.checkout import ROOT
 
 from .parts import Bot
 
@@ -29,6 +34,15 @@ def load(**changes):
 def test_good_settings_load_without_a_connection():
     load(services=[shared(build_grace=0), HoldfastOne(Bot())])
     load(services=[shared(build_grace=86_400, poll_limit=0.5)], mq={"type": "wamp"})
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/guide-buildbot.md"])
+def test_lines_of_the_docs_load(page):
+    c = {"db": {"db_url": "postgresql://127.0.0.1:1/none"}, "buildbotNetUsageData": None}
+    names = {"c": c, "reporters": SimpleNamespace(IRC=IRC), "util": holdfast.buildbot}
+    for block in re.findall(r"```\w+\n(c\[.*?)```", (ROOT / page).read_text(), re.DOTALL):
+        exec(block, names)
+    assert MasterConfig.loadFromDict(c, page).services["Holdfast"].is_shared
 
 
 @pytest.mark.parametrize(
@@ -73,7 +87,7 @@ def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
         internals.complaint([*internals.SHARED, *internals.SEPARATE, internals.POLLERS], []) is None
     )
     monkeypatch.delattr(Triggerable, "_buildset_complete_cb")
-    with pytest.raises(ConfigErrors, match=r"lacks: Triggerable\._buildset_complete_cb\."):
+    with pytest.raises(ConfigErrors, match=r"4.3.0: Triggerable\._buildset_complete_cb\."):
         load()
     load(services=[shared(database="separate")], mq={"type": "simple"})
 

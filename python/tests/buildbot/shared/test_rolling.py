@@ -1,0 +1,63 @@
+"""Masters and nodes are restarted one by one under load. At full scale there are ten masters."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+
+import pytest
+
+from tests.support.cluster import LATE_ELECTIONS, run_cluster
+from tests.support.scale import HANG, scale
+
+from .farm import RETRY, SUCCESS
+
+
+@pytest.mark.timeout(30 * HANG)
+def test_rolling_restarts_lose_and_double_nothing(new_farm):
+    hosts = {f"m{nth}": {} for nth in range(scale(10, 2))}
+    with run_cluster(3, LATE_ELECTIONS) as cluster, new_farm(cluster, **hosts) as farm:
+        for host in farm.hosts:
+            farm.start(host)
+        accepted, is_over, serving = [], threading.Event(), threading.Lock()
+        target = [farm.hosts[0]]
+
+        def send():
+            for nth in itertools.takewhile(lambda _: not is_over.wait(2), itertools.count()):
+                with serving:
+                    target[0].hook(f"rolling-{nth}", "quick" if nth % 2 else "")
+                accepted.append(f"rolling-{nth}")
+
+        thread = threading.Thread(target=send)
+        thread.start()
+        try:
+            for host, other in zip(farm.hosts, [*farm.hosts[1:], farm.hosts[0]]):
+                with serving:
+                    target[0] = other
+                with farm.holding("main"):
+                    other.hook(f"held-{host.name}")
+                    farm.running(f"held-{host.name}")
+                    host.stop()
+                assert host.process.returncode == 0
+                farm.start(host)
+            for node in cluster.nodes:
+                cluster.local("stop", node)
+                cluster.up()
+            assert thread.is_alive()
+        finally:
+            is_over.set()
+            thread.join()
+
+        accepted += [f"held-{name}" for name in hosts]
+
+        def scheduled():
+            return sorted(farm.scheduled("all") + farm.scheduled("quick"))
+
+        farm.wait(lambda: set(scheduled()) == set(accepted), "all are scheduled")
+        farm.check()
+        assert scheduled() == sorted(accepted)
+        for revision in accepted:
+            *interrupted, last = farm.results(revision)
+            assert last == SUCCESS
+            assert set(interrupted) <= {RETRY}
+        assert not any("is silent" in host.log() for host in farm.hosts)
