@@ -88,6 +88,8 @@ class Scheduler(Holder):
         self._look = look
         self.ledger = Ledger({})
         self._ledger_of: Tenure | None = None
+        self._is_activated = False
+        """False after a failed activation. The changes then wait for the next one."""
         self._written = self.ledger
         self._written_at = 0.0
         self._subscriptions: list[Subscription] = []
@@ -223,7 +225,7 @@ class Scheduler(Holder):
         filter_ = (table, None, "new")
         if not self._callbacks(filter_):
             # It is disabled, or needs none. During a reconfiguration it may subscribe again.
-            if listing.ids and not self.master.initLock.locked:
+            if listing.ids and self._is_activated and not self.master.initLock.locked:
                 self.ledger = self.ledger.skipped(table, listing.ids[-1])
             return
         for id_ in self.ledger.cursors[table].open(listing.ids):
@@ -296,7 +298,9 @@ class Scheduler(Holder):
                 )
                 self._ledger_of, self._listings = tenure, {}
             try:
+                self._is_activated = False
                 await self.work(UPSTREAM, activate)
+                self._is_activated = True
             except Withheld as error:
                 note(f"{self.service.name!r} is not activated: {error}")
             finally:
