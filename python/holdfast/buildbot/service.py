@@ -143,6 +143,14 @@ class Holdfast(BuildbotService):
         """The names of the change sources that this master owns now."""
         return set() if self.layout is None else self.layout.owned()
 
+    def claim(self, source: str, masterid: int) -> defer.Deferred[None]:
+        """See :class:`.connectors.Claims`. Only with a database for each master."""
+        return self._separate().claim(source, masterid)
+
+    def release(self, source: str) -> defer.Deferred[None]:
+        """See :class:`.connectors.Claims`. Only with a database for each master."""
+        return self._separate().release(source)
+
     async def start_layout(self, master: BuildMaster) -> None:
         """Starts the layout, unless it runs. A shared one starts before this service does."""
         if self.layout is not None:
@@ -158,6 +166,11 @@ class Holdfast(BuildbotService):
         else:
             self.layout = Separate(master, self._settings())
             await self.layout.start()
+
+    def _separate(self) -> Separate:
+        if not isinstance(self.layout, Separate):
+            raise RuntimeError("the plug-in does not run with database='separate'")
+        return self.layout
 
     def _settings(self) -> ClusterSettings:
         given = {name: value for name, value in self._config_kwargs.items() if value is not None}

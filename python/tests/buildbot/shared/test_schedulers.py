@@ -8,6 +8,7 @@ import time
 import pytest
 import sqlalchemy as sa
 
+from holdfast.buildbot.shared.reports import IN_FLIGHT_MAX, PAGE
 from tests.buildbot.masters import Repository
 from tests.support.scale import HANG
 
@@ -206,6 +207,33 @@ def test_report_in_flight_at_a_kill_is_sent_after_it(farm, master):
     assert [line[1:5] for line in farm.lines("told")].count(
         ["builds", str(buildid), "finished", result]
     ) == 1
+
+
+def test_backlog_of_reports_is_sent_in_order_and_a_few_at_a_time(farm, master):
+    farm.settle()
+    master.ask(f"""
+    import json
+    from twisted.internet import defer
+    from holdfast.buildbot.shared.rows import Rows
+    from holdfast.buildbot.shared.wants import REPORTS_CLASS
+    master.sent, master.gate = [], defer.DeferredLock()
+    await master.gate.acquire()
+
+    def send(_key, message):
+        master.sent.append(message)
+        return master.gate.run(lambda: None)
+
+    told = master.service_manager.namedServices["told"]
+    told._event_consumers["builds", None, "new"].callback = send
+    report = lambda nth: {{"master": None, "key": ["builds", "1", "new"], "message": nth}}
+    rows = {{f"{{nth:04}}": json.dumps(report(nth)) for nth in range({PAGE + 1})}}
+    queue = await Rows.named(master, "told", REPORTS_CLASS)
+    await master.db.pool.do_with_transaction(queue.add, rows)
+    """)
+    farm.wait(lambda: len(master.ask("return master.sent")) >= IN_FLIGHT_MAX, "the first are sent")
+    assert master.ask("master.gate.release(); return len(master.sent)") == IN_FLIGHT_MAX
+    farm.settle()
+    assert master.ask("return master.sent") == list(range(PAGE + 1))
 
 
 # Buildbot's own signal handler is not installed yet, and calls a method that is not replaced yet.

@@ -8,6 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import sqlalchemy as sa
 from buildbot.config.errors import ConfigErrors, capture_config_errors
 from buildbot.config.master import MasterConfig
 from buildbot.reporters.irc import IRC
@@ -16,6 +17,7 @@ from buildbot.schedulers.triggerable import Triggerable
 
 import holdfast.buildbot
 from holdfast.buildbot import Holdfast, HoldfastOne, internals
+from holdfast.buildbot.shared.dialects import unfit
 from tests.support.checkout import ROOT
 
 from .parts import Bot
@@ -80,6 +82,20 @@ def test_bad_argument_is_an_error(make, reason):
         make()
     [error] = errors.errors
     assert reason in error
+
+
+# The check at the start, for a URL that is a secret and for Buildbot's default tables on MariaDB.
+def test_database_that_cannot_check_fences_is_refused(server):
+    with sa.create_engine("sqlite://").connect() as conn:
+        assert unfit(conn, ()).endswith("needs PostgreSQL or MariaDB, not sqlite")
+    with sa.create_engine(server.url(server.create()), poolclass=sa.NullPool).connect() as conn:
+        builds = sa.Table(
+            "builds", sa.MetaData(), sa.Column("id", sa.Integer), mysql_engine="MyISAM"
+        )
+        builds.create(conn)
+        assert unfit(conn, ["changes"]) is None
+        why = unfit(conn, ["builds"]) or ""
+        assert ("such as builds, are not InnoDB" in why) == (conn.dialect.name == "mysql")
 
 
 def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
