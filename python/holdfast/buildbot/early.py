@@ -1,4 +1,4 @@
-"""Wraps three methods of Buildbot that run before the plug-in starts.
+"""Wraps methods of Buildbot that run before the plug-in starts, or outside of it.
 
 They are wrapped in memory when ``master.cfg`` imports the plug-in, because Buildbot has no hook for
 this:
@@ -10,6 +10,8 @@ this:
   when the services are loaded, and ``buildbot checkconfig`` reports errors.
 - A starting master cleans up after its last run before it starts any service. On a shared database,
   another master may be doing the same. So that layout starts as soon as there is a message queue.
+- Buildbot stops from its handler of SIGTERM, which Python runs in the context of the code that it
+  interrupts. If that is a poll, the whole stop would run under the poll's claim, and be refused.
 
 The type ``holdfast`` of ``c['mq']`` is registered here, too.
 """
@@ -20,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from buildbot import config
 from buildbot.config.master import MasterConfig
+from buildbot.master import BuildMaster
 from buildbot.mq.connector import MQConnector
 from buildbot.util.service import BuildbotServiceManager
 from twisted.internet import defer
@@ -35,6 +38,7 @@ def wrap(plugin: type[BuildbotService]) -> None:
     load_services = MasterConfig.load_services
     reconfigure = BuildbotServiceManager.reconfigServiceWithBuildbotConfig
     set_up_queue = MQConnector.setup
+    stop = BuildMaster.disownServiceParent
 
     def load_and_check(self: Any, filename: str, config_dict: dict[str, Any]) -> None:
         load_services(self, filename, config_dict)
@@ -60,6 +64,13 @@ def wrap(plugin: type[BuildbotService]) -> None:
     def reconfigure_plugin_first(self: Any, new_config: Any) -> defer.Deferred[None]:
         return defer.Deferred.fromCoroutine(start_first(self, new_config))
 
+    def stop_in_a_new_turn(self: Any) -> defer.Deferred[None]:
+        turn: defer.Deferred[None] = defer.Deferred()
+        turn.addCallback(lambda _: stop(self))
+        self.reactor.callFromThread(turn.callback, None)
+        return turn
+
+    BuildMaster.disownServiceParent = stop_in_a_new_turn
     MasterConfig.load_services = load_and_check
     BuildbotServiceManager.reconfigServiceWithBuildbotConfig = reconfigure_plugin_first
     MQConnector.setup = lambda self: defer.Deferred.fromCoroutine(join_early(self))

@@ -75,7 +75,7 @@ def running_on(farm, host, hooked):
 
 @contextlib.contextmanager
 def traffic(farm, repository, hooked):
-    """A commit and a hook every 2 s. Yields the revisions that were accepted."""
+    """A commit and a hook every 2 s at full scale. Yields the revisions that were accepted."""
     accepted, is_over = [], threading.Event()
 
     def send():
@@ -83,7 +83,7 @@ def traffic(farm, repository, hooked):
             accepted.extend(repository.commit())
             accepted.append(f"hook-{next(_numbers)}")
             hooked.hook(accepted[-1])
-            if is_over.wait(2):
+            if is_over.wait(scale(2, 5)):
                 return
 
     thread = threading.Thread(target=send)

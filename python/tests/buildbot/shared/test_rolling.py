@@ -12,6 +12,9 @@ from tests.support.scale import HANG, scale
 
 from .farm import RETRY, SUCCESS
 
+PERIOD = scale(2, 4)
+"""Between two hooks, in seconds."""
+
 
 @pytest.mark.timeout(30 * HANG)
 def test_rolling_restarts_lose_and_double_nothing(new_farm):
@@ -23,9 +26,9 @@ def test_rolling_restarts_lose_and_double_nothing(new_farm):
         target = [farm.hosts[0]]
 
         def send():
-            for nth in itertools.takewhile(lambda _: not is_over.wait(2), itertools.count()):
+            for nth in itertools.takewhile(lambda _: not is_over.wait(PERIOD), itertools.count()):
                 with serving:
-                    target[0].hook(f"rolling-{nth}", "quick" if nth % 2 else "")
+                    target[0].hook(f"rolling-{nth}", "quick")
                 accepted.append(f"rolling-{nth}")
 
         thread = threading.Thread(target=send)

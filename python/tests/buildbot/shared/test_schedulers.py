@@ -252,6 +252,20 @@ def test_stop_during_the_start_keeps_the_ledgers(farm, master):
     farm.wait(lambda: farm.scheduled("quick")[-2:] == wanted, "both are scheduled")
 
 
+# Python runs a signal handler in the context of the code that it interrupts.
+def test_stop_that_interrupts_a_poll_is_not_fenced_by_its_claim(farm, master):
+    master.ask("""
+    import os
+    source = master.change_svc.namedServices["git"]
+    check = source._checkGitFeatures
+    source._checkGitFeatures = lambda: os.kill(os.getpid(), 15) or check()
+    source.force()
+    """)
+    master.wait_stopped()
+    assert "stopping without a clean-up" not in master.log()
+    assert farm.sql("SELECT id FROM masters WHERE active = 1") == []
+
+
 def test_dependent_tries_again_after_an_error(farm, master):
     master.ask("""
     after = master.scheduler_manager.namedServices["after"]
