@@ -38,8 +38,7 @@ from tests.support.scale import HANG
 PAGE_ENDPOINTS = ("127.0.0.1:7480", "127.0.0.1:7490", "127.0.0.1:7500")
 PAGE_SECURED = ("127.0.0.1:7580", "127.0.0.1:7581")
 BLOCK_SECONDS = 3 * HANG
-"""A block may start several programs, and each has the limit against hangs."""
-"""How long one block may take; a hang must end, nothing is measured."""
+"""Ends a block that hangs, and measures nothing. A block may start several programs in turn."""
 
 _FENCE = re.compile(r"^```(\w*)[ ]*$")
 _FILE = re.compile(r"^# ([\w-]+\.\w+)$")
