@@ -13,11 +13,18 @@ from tests.buildbot.masters import Repository, now
 from tests.support.scale import HANG, expiring
 
 POLL_LIMIT = expiring(2) * 3
-SSH = """#!/bin/sh
-# Gerrit's stream: the lines that are added from now on.
-cd "$(dirname "$0")" && lines=$(wc -l <stream) && touch "streaming-$PPID"
-exec tail -n "+$((lines + 1))" -s 0.05 --pid $PPID -f stream
+SSH = "#!/bin/sh\nexec tail --pid $PPID -f /dev/null\n"
+"""A silent stream. Buildbot restarts it at times, and a line could be lost in between."""
+RECEIVE = """
+import os, pathlib, signal
+gerrit = master.change_svc.namedServices["gerrit"]
+stream = gerrit._stream_connector.on_line_received_cb
+
+def receive():
+    gerrit._is_synchronized = True
+    return stream(pathlib.Path(master.basedir, "../line").read_bytes())
 """
+"""Lets a master receive the last event as a line of its stream."""
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +43,6 @@ def farm(new_farm, forge, repository):
     options = {"repository": str(repository.path), "poll_interval": 3600, "is_engine": False}
     options["gerrit"] = f"{forge.url}/gerrit"
     with new_farm(a=options, b=options) as farm:
-        (farm.path / "stream").touch()
         ssh = farm.path / "ssh"
         ssh.write_text(SSH)
         ssh.chmod(0o755)
@@ -58,53 +64,48 @@ def added(farm):
     return farm.column("SELECT revision FROM changes ORDER BY changeid")
 
 
-def push(farm, forge, revision, listener):
-    farm.wait((farm.path / f"streaming-{listener.process.pid}").exists, "the stream is open")
-    with (farm.path / "stream").open("a") as stream:
-        stream.write(forge.event(revision) + "\n")
+def push(farm, forge, revision):
+    (farm.path / "line").write_text(forge.event(revision))
 
 
 def test_event_of_gerrit_is_added_once_through_a_kill_and_a_freeze(farm, forge):
     owner, heir = roles(farm, "gerrit")
-    push(farm, forge, "first", owner)
-    farm.wait(lambda: added(farm) == ["first"], "it is added")
-    # Without the event log, only the stream can bring the next event.
-    stream_only = """
-    gerrit = master.change_svc.namedServices["gerrit"]
-    gerrit._poll_handler.stop()
-    await gerrit._deferwaiter.wait()
-    gerrit._poll_handler.stop()
-    gerrit._stream_activity_watchdog._fn = lambda: None
-    gerrit._is_synchronized = True
-    """
-    owner.ask(f"""{stream_only}
-    import os
-    master.db.changes.addChange = lambda **_: os._exit(1)
-    """)
-    push(farm, forge, "at the kill", owner)
-    owner.process.wait(HANG)
+    push(farm, forge, "first")
+    farm.wait(lambda: added(farm) == ["first"], "the event log brings it")
+    # The stream is ahead of the event log.
+    owner.ask(f"""{RECEIVE}
+master.db.changes.addChange = lambda **_: os._exit(1)
+master.reactor.callLater(0.1, lambda: [os.kill(os.getpid(), signal.SIGSTOP), receive()])
+""")
+    farm.wait(owner.is_halted, "it waits for the event")
+    push(farm, forge, "at the kill")
+    owner.signal(signal.SIGCONT)
+    farm.wait(lambda: not owner.is_running or len(added(farm)) > 1, "it dies, or is taken over")
+    if owner.is_running:
+        owner.kill()
     farm.wait(lambda: added(farm) == ["first", "at the kill"], "the heir adds it")
 
     heir.reconfigure(plugin={**farm.plugin, "build_grace": 10 * HANG})
     farm.start(owner)
-    heir.ask(stream_only)
-    heir.signal(signal.SIGSTOP)
-    push(farm, forge, "in the freeze", heir)
+    heir.ask(f"""{RECEIVE}
+master.reactor.callLater(0.1, lambda: [os.kill(os.getpid(), signal.SIGSTOP), receive()])
+""")
+    farm.wait(heir.is_halted, "it freezes")
+    push(farm, forge, "in the freeze")
     farm.wait(lambda: "in the freeze" in added(farm), "the next heir adds it")
     heir.signal(signal.SIGCONT)
-    heir.wait_log("'gerrit' steps down")
-    is_held = "return master.change_svc.namedServices['gerrit']._activityPollCall is None"
-    farm.wait(lambda: not heir.ask(is_held), "it has stepped down")
+    heir.wait_log("an event of 'gerrit' is left to the next owner")
     assert added(farm) == ["first", "at the kill", "in the freeze"]
 
-    # A source that is activated a second time listens again.
-    (farm.path / f"streaming-{heir.process.pid}").unlink()
-    heir.forget_log()
+    # A source that is activated a second time handles its stream again.
     owner.stop()
     heir.wait_log("'gerrit' now runs on this master")
-    farm.wait((farm.path / f"streaming-{heir.process.pid}").exists, "the stream is open")
-    heir.ask(stream_only)
-    push(farm, forge, "again", heir)
+    is_active = "return master.change_svc.namedServices['gerrit']._activityPollCall is None"
+    farm.wait(lambda: heir.ask(is_active), "it is active")
+    (farm.path / "line").write_text(
+        (farm.path / "line").read_text().replace("in the freeze", "again")
+    )
+    assert heir.ask(f"{RECEIVE}\nawait receive()") is None
     farm.wait(lambda: added(farm)[3:] == ["again"], "it is added")
 
 
