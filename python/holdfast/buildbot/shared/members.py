@@ -131,8 +131,7 @@ class Membership:
 
     def beat(self, lease_id: int | None) -> list[Sighting]:
         """Rewrites this master's row, and returns the other members. Blocks."""
-        me = self._me
-        me = replace(me, lease_id=lease_id, beat=secrets.randbits(31))
+        me = replace(self._me, lease_id=lease_id, beat=secrets.randbits(31))
         state, masters = self._master.db.model.object_state, self._master.db.model.masters
         mine = state.update().where(
             state.c.objectid == self._members.objectid,

@@ -10,6 +10,7 @@ from twisted.internet import defer
 from twisted.python.failure import Failure
 
 from holdfast.buildbot.notes import note
+from holdfast.buildbot.outage import cause_of
 from holdfast.buildbot.shared.loops import Loop
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ class Pulse:
     def start(self, lease_s: float) -> None:
         """Starts to beat, or adapts to another lease."""
         self._lease_s = max(lease_s, 1.0)
-        self._period = self._loop.period = period_of(lease_s)
+        self._period = self._loop.period = min(self._lease_s / BEATS_PER_LEASE, PERIOD_MAX_S)
         self._loop.start()
 
     def stop(self) -> None:
@@ -99,10 +100,8 @@ class Pulse:
             return
         self._latest = None
         if isinstance(result, Failure):
-            if not self._has_failed:
-                error = result.value
-                cause = error.orig if isinstance(error, sa.exc.DBAPIError) else repr(error)
-                note(f"no beat in the database, retrying: {' '.join(str(cause).split())}")
+            if not self._has_failed and result.value is not None:
+                note(f"no beat in the database, retrying: {cause_of(result.value)}")
             self._has_failed = True
             self._listener.sighted(None, 0.0)
             return
@@ -114,11 +113,6 @@ class Pulse:
             self._listener.sighted(None, 0.0)
             self._listener.database_changed(True)
         self._listener.sighted(result, self._period)
-
-
-def period_of(lease_s: float) -> float:
-    """The time between two beats of a master with this lease, in seconds."""
-    return min(max(lease_s, 1.0) / BEATS_PER_LEASE, PERIOD_MAX_S)
 
 
 def _in_thread(reactor: Any, function: Callable[[], T]) -> defer.Deferred[T]:

@@ -26,6 +26,7 @@ import sqlalchemy as sa
 from twisted.internet import defer
 
 from holdfast.buildbot.notes import note
+from holdfast.buildbot.outage import cause_of
 from holdfast.buildbot.shared import dialects
 
 if TYPE_CHECKING:
@@ -154,7 +155,7 @@ class Transactions:
 
     def _pause(self, error: sa.exc.DBAPIError, began: float, tries: int) -> None:
         now = time.monotonic()
-        reason = " ".join(str(error.orig).split())
+        reason = cause_of(error)
         if now > began + PATIENCE_S or now > self._answered_at + self._patience_s:
             raise DatabaseAway(f"the database does not answer: {reason}") from error
         if now > self._noted_at + 10:
