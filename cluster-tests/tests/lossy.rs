@@ -9,15 +9,16 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::Client;
 use holdfast_client::stm::{CommitError, Key, Store, Value};
-use holdfast_cluster_tests::{Cluster, HANG, Options, Proxy, millis, report, scale, wait_for};
+use holdfast_cluster_tests::{
+    Cluster, HANG, Options, Proxy, millis, report, scale, timed, wait_for,
+};
 use tokio::sync::watch;
 
 use crate::lossy_calls::LossyCalls;
 
 /// One in so many commits is of the variable that all clients write.
-const SHARED_IN: usize = 8;
-/// All connections break so often, for so long: longer than the budget of a commit.
-const CUT_EVERY: Duration = millis(600);
+const SHARED_IN: usize = 4;
+/// All connections break now and then for so long: longer than the budget of a commit.
 const CUT_FOR: Duration = millis(400);
 /// Longest pause of a client before its next commit, so that some begin while nobody can be reached.
 const PAUSE_MAX: Duration = millis(20);
@@ -37,7 +38,7 @@ struct Told {
 // T2 T3 G5
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
-    let commits: usize = scale(10_000, 160);
+    let commits: usize = scale(10_000, timed(160, 60));
     let options = Options { hide_endpoints: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let (mut losses, mut cuts) = (Vec::new(), Vec::new());
@@ -52,13 +53,13 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
     let cutting = tokio::spawn(cut_now_and_then(cuts, is_over));
     let (enough, is_enough) = watch::channel(false);
     let mut so_far = Vec::new();
-    let clients = (0..scale(16, 8)).map(|number| {
+    let clients = (0..scale(16, timed(8, 4))).map(|number| {
         let client = cluster.client_with(|config| {
             config.endpoints.clone_from(&endpoints);
             config.endpoints.rotate_left(number % endpoints.len());
             // Short, so that some commits are uncertain at their deadline.
             config.call_timeout = CUT_FOR;
-            config.attempt_timeout = millis(100);
+            config.attempt_timeout = millis(timed(100, 200));
         });
         let (tell, told) = watch::channel(Told::default());
         so_far.push(told);
@@ -120,9 +121,11 @@ async fn cut_now_and_then(
     proxies: Vec<Proxy>,
     mut is_over: watch::Receiver<bool>,
 ) -> anyhow::Result<u32> {
+    // A starved client needs most of the shorter time to connect again.
+    let every = millis(timed(600, 1500));
     for cuts in 0.. {
         let over = is_over.wait_for(|over| *over);
-        if tokio::time::timeout(CUT_EVERY, over).await.is_ok() {
+        if tokio::time::timeout(every, over).await.is_ok() {
             return Ok(cuts);
         }
         for proxy in &proxies {

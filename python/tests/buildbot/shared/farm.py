@@ -295,4 +295,4 @@ class Farm:
         assert set(told) == set(ended)
         assert sum(told.values()) - len(told) <= repeats
         for host in self.hosts:
-            assert not host.errors()
+            assert not host.errors(), host.errors()

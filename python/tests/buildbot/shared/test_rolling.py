@@ -40,8 +40,12 @@ def test_rolling_restarts_lose_and_double_nothing(new_farm):
                 with farm.holding("main"):
                     other.hook(f"held-{host.name}")
                     farm.running(f"held-{host.name}")
+                    assert not host.errors(), host.errors()
                     host.stop()
                 assert host.process.returncode == 0
+                # Buildbot itself logs a traceback when it interrupts a step that is just starting.
+                assert "/holdfast/buildbot/" not in host.log(), host.errors()
+                host.excuse_errors()
                 farm.start(host)
             for node in cluster.nodes:
                 cluster.local("stop", node)
