@@ -26,9 +26,11 @@ const AVOID_MAX: Duration = Duration::from_secs(10);
 
 /// How much of one response may be on its way, in bytes: a page of values, the largest of which are
 /// 1 MiB, without waiting for a window update.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// How much of all responses of a connection may be on its way, in bytes.
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+const STREAM_WINDOW_BYTES: u32 = 3 << 19;
+/// The largest window of a connection (RFC 9113, section 6.9.1). Unread bytes count against it, so it has room
+/// for 1,024 watches and 256 other streams that nobody reads, and for the other answers beside them.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+const _: () = assert!((1024 + 256 + 1) * STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);
 
 /// A step towards a connection, shared by all who wait for it.
 type Connecting = Shared<BoxFuture<'static, Result<Connection, Arc<io::Error>>>>;
