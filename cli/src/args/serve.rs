@@ -7,8 +7,15 @@ use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser as
 use clap::{ArgAction, Args, Subcommand};
 use holdfast_node::config::LogFormat;
 
+const LOG_HELP: &str = "\
+Logging:
+  The node logs to standard error. HOLDFAST_LOG sets the levels: off, error, warn, info, debug or
+  trace, for everything or as MODULE=LEVEL, separated by commas.
+  [default: warn,openraft=error,holdfast=info]";
+
 /// `holdfast serve`. What is absent here comes from the configuration file, else the default.
 #[derive(Debug, Default, Clone, Args)]
+#[command(after_help = LOG_HELP)]
 pub(crate) struct ServeArgs {
     /// Configuration file (TOML); keys are these flags with underscores
     #[arg(long, env = "HOLDFAST_CONFIG", value_name = "FILE")]

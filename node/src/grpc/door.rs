@@ -4,6 +4,7 @@
 //! a cluster sees that it dials the newcomer that asked to join and nobody else. Everything else is
 //! refused, and remembered: who calls a node that belongs to no cluster takes it for somebody.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use holdfast_machine::level;
@@ -30,6 +31,8 @@ struct Inner {
     /// The first who took this node for a member of its cluster while it was none.
     mistaken: OnceLock<Caller>,
     somebody_is: Notify,
+    /// Whether a connection has arrived.
+    was_knocked: AtomicBool,
 }
 
 impl Door {
@@ -55,6 +58,15 @@ impl Door {
     /// From now on the node takes calls.
     pub(crate) fn open(&self, node: &Arc<Node>) {
         let _ = self.0.node.set(Arc::clone(node));
+    }
+
+    /// Takes note of a connection, whose caller may still have to say who it is.
+    pub(crate) fn knock(&self) {
+        self.0.was_knocked.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn was_knocked(&self) -> bool {
+        self.0.was_knocked.load(Ordering::Relaxed)
     }
 
     /// Returns as soon as somebody takes this node, which belongs to no cluster, for a member.

@@ -8,6 +8,7 @@
 //! - TLS sessions are not resumed, so each connection proves its key.
 
 pub(crate) mod certificates;
+pub(crate) mod tokens;
 mod verifier;
 
 use std::io;
@@ -51,6 +52,13 @@ impl Security {
         let key = certificates::fingerprint(&certificate.cert).expect("we have just made it");
         let present = Mutex::new(Present { trust, certificate, authority: None });
         Ok(Security { key, is_exposed, present, saved: Mutex::new(saved) })
+    }
+
+    /// For asking strangers in plain text.
+    pub(crate) fn plain() -> Security {
+        let (network, key) = (Network::Insecure, certificates::new_key());
+        let trust = TrustFile { network, key, owes_admin: false, members: Default::default() };
+        Security::new(trust, None, false).expect("we have just made the key")
     }
 
     pub(crate) fn is_secured(&self) -> bool {

@@ -1,5 +1,7 @@
 //! Telling the cluster where this node is, for as long as it runs; `whereabouts` says when.
 
+use std::time::Duration;
+
 use holdfast_proto::v1;
 
 use super::identity::Established;
@@ -7,17 +9,30 @@ use super::join::{Asked, Asking};
 use super::{Endpoints, ServeError};
 use crate::node::Node;
 use crate::standing::Unfit;
-use crate::whereabouts;
+use crate::{runtime, whereabouts};
+
+/// How long a node that has only joined waits for its first entries before it says so.
+const UNCALLED_MAX: Duration = Duration::from_secs(5);
 
 /// Runs until the cluster refuses this node for good.
 pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoints) -> ServeError {
     let asking =
         Asking { dialer: node.peers.dialer(), line: None, roster: Some(node.peers.roster()) };
+    let mut warn_at = Some(runtime::now() + UNCALLED_MAX);
     loop {
         let news = match whereabouts::news(node, &endpoints.client, &endpoints.peer).await {
             Ok(news) => news,
             Err(unfit) => return refused(node, unfit),
         };
+        if warn_at.take_if(|at| *at <= runtime::now()).is_some()
+            && node.peers.roster().members().is_empty()
+        {
+            tracing::warn!(
+                "no leader has reached this node at {}; start it with the --client-addr that it joined with, \
+                 or name a member with --join",
+                endpoints.peer
+            );
+        }
         let request = v1::JoinRequest {
             node_id: identity.own.node_id,
             incarnation: identity.own.incarnation,

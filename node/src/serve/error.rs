@@ -12,6 +12,9 @@ use crate::store::{DataDir, DirError, StoreError};
 /// How a directory notes, as its reason never to start again, the cluster that was recovered from it.
 pub(crate) const RECOVERED_AS: &str = "recovered as cluster ";
 
+/// The first thing to check when a directory is empty or new.
+pub(super) const MOUNTED: &str = "if this machine was a member before, is the disk mounted?";
+
 /// An error in three parts, with a code that is a section of the runbook.
 #[derive(Debug)]
 pub struct ServeError {

@@ -2,6 +2,7 @@
 //!
 //! A secured node also reads plain text, but only to answer probes and to say why it refuses everything else.
 //! The peer port of a node that is not secured also accepts TLS, because its cluster may just have been secured.
+//! Until the node runs, a client's connection waits here, unless it asks for a page in plain text.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,10 +13,14 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::audit;
 use crate::grpc::access::link::{Link, Links, Proof};
-use crate::security::{Security, certificates};
+use crate::grpc::door::Door;
+use crate::runtime::watch;
+use crate::security::certificates;
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request begins with it.
 const HANDSHAKE: u8 = 22;
+/// The first bytes of GET and HEAD in HTTP/1. HTTP/2 begins with `PRI`.
+const PAGE: [u8; 2] = *b"GH";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Port {
@@ -26,8 +31,10 @@ pub(super) enum Port {
 /// Opens the connections of both ports.
 #[derive(Clone)]
 pub(super) struct Handshakes {
-    pub(super) security: Arc<Security>,
+    pub(super) door: Door,
     pub(super) links: Links,
+    /// Whether the client port has its services.
+    pub(super) is_serving: watch::Receiver<bool>,
 }
 
 impl Handshakes {
@@ -37,13 +44,19 @@ impl Handshakes {
         port: Port,
         stream: TcpStream,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
-        let (remote, mut first) = (stream.peer_addr().ok()?, [0]);
-        stream.peek(&mut first).await.ok()?;
+        let (remote, security, mut first) = (stream.peer_addr().ok()?, self.door.security(), [0]);
+        if port == Port::Peer {
+            self.door.knock();
+        }
+        stream.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
+        if port == Port::Client && !PAGE.contains(&first[0]) {
+            self.is_serving.clone().wait_for(|is_serving| *is_serving).await.ok()?;
+        }
         if first == [HANDSHAKE] {
-            if port == Port::Peer || self.security.is_certified() {
+            if port == Port::Peer || security.is_certified() {
                 return self.accept(stream, remote).await;
             }
-            if self.security.is_secured() {
+            if security.is_secured() {
                 // The CA has not arrived yet, and a client would take this node for a stranger.
                 return None;
             }
@@ -57,7 +70,8 @@ impl Handshakes {
         stream: TcpStream,
         remote: SocketAddr,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
-        let accepted = TlsAcceptor::from(Arc::new(self.security.server())).accept(stream).await;
+        let accepted =
+            TlsAcceptor::from(Arc::new(self.door.security().server())).accept(stream).await;
         let stream = accepted.inspect_err(|error| log(remote, error)).ok()?;
         let key = stream.get_ref().1.peer_certificates().and_then(certificates::fingerprint);
         Some((Box::new(stream), self.links.open(remote, key.map_or(Proof::Anonymous, Proof::Key))))

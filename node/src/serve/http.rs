@@ -18,6 +18,7 @@ use tonic::service::Routes;
 use crate::grpc;
 use crate::metrics::Metrics;
 use crate::node::Node;
+use crate::store::DataDir;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 /// OpenMetrics 1.0, "Protocol Negotiation".
@@ -36,6 +37,25 @@ pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
     Routes::from(
         routes.merge(pages).fallback(nowhere).layer(identify).layer(middleware::from_fn(close)),
     )
+}
+
+/// What probes are told until the node runs: it is alive, and not ready.
+pub(super) fn probe_routes(dir: &DataDir) -> Routes {
+    let alive = async || page(StatusCode::OK, TEXT, "alive\n".to_owned());
+    let pages = Router::new()
+        .route("/livez", get(alive))
+        .route("/readyz", get(starting))
+        .route("/metrics", get(starting))
+        .with_state(dir.clone());
+    Routes::from(pages.fallback(nowhere).layer(middleware::from_fn(close)))
+}
+
+async fn starting(State(dir): State<DataDir>) -> Response<Body> {
+    let why = match dir.identity().is_some_and(|identity| identity.cluster_id.is_none()) {
+        true => "this node waits to join a cluster; its log says why",
+        false => "this node is starting",
+    };
+    page(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {why}\n"))
 }
 
 #[derive(Clone)]

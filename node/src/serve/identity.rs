@@ -4,22 +4,28 @@
 //! incarnation; a new directory under an old node id, a directory of another cluster and a copied
 //! one are refused, here or by the leader, and each refusal says what to do.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_proto::secrets::JoinLine;
+
+use super::error::MOUNTED;
 use super::join::Asking;
-use super::{Access, Endpoints, Protection, ServeError, protection, reach};
+use super::{Access, Endpoints, Protection, Ready, ServeError, others, protection, reach};
 use crate::config::{Config, Start};
 use crate::grpc::door::Door;
 use crate::raft::network::Dialer;
 use crate::raft::peer::Own;
 use crate::raft::types::Member;
 use crate::runtime;
+use crate::security::Security;
 use crate::store::{DataDir, Identity, Place};
 
 /// How long a directory that is to found a cluster listens whether it belongs to one. A leader dials its
-/// members ten times a second, voters without one stand for election three times a second; connections
-/// that were made in vain are given up after half a second.
+/// members again 100 ms after a refusal, so its connection is there within that and two round trips.
 const LISTEN: Duration = Duration::from_secs(1);
+/// How much longer it listens once a connection has arrived: TLS and the greeting take further round trips.
+const GREETING_MAX: Duration = Duration::from_secs(2);
 
 /// A node that knows who it is.
 pub(super) struct Established {
@@ -33,91 +39,127 @@ pub(super) struct Established {
     pub(super) others: Vec<String>,
 }
 
-/// Finds out who this node is, and writes it down before anybody hears of it.
-pub(super) async fn establish(
-    config: &Config,
-    access: &Access,
-    dir: &DataDir,
-    endpoints: &Endpoints,
-    door: &Door,
-) -> Result<Established, ServeError> {
-    let nonce = random();
-    let mut is_moved = false;
-    let identity = match dir.identity() {
-        Some(identity) => {
-            is_moved = check_place(dir, config.moved)?;
-            check_node_id(config, &identity)?;
-            identity
-        }
-        None => {
-            // Refuses traces of an older life.
-            dir.check_place(false)?;
-            new_identity(config)
-        }
-    };
-    door.introduce(identity.incarnation, nonce);
-    let identity = enter(identity, config, access, dir, endpoints, door).await?;
-    let security = door.security();
-    let cluster_id = identity.cluster_id.expect("every way here has set it");
-    let own = Own {
-        cluster_id: uuid::Uuid::from_bytes(cluster_id).to_string(),
-        node_id: identity.node_id,
-        incarnation: identity.incarnation,
-        nonce,
-        starts: dir.begin_life()?,
-        peer_endpoint: endpoints.peer.clone(),
-    };
-    let forms = (config.start == Start::Form || dir.founds()).then(|| Member {
-        peer_endpoint: endpoints.peer.clone(),
-        client_endpoint: endpoints.client.clone(),
-        incarnation: own.incarnation,
-        promote: true,
-        key: if security.is_secured() { security.key.clone() } else { String::new() },
-        ..Member::default()
-    });
-    let others = match &config.start {
-        Start::Join(members) => members.clone(),
-        Start::Existing | Start::Form => Vec::new(),
-    };
-    Ok(Established { own, forms, is_moved, others })
+/// What a node has when it looks for its cluster.
+pub(super) struct Entry<'a> {
+    pub(super) config: &'a Config,
+    pub(super) access: &'a Access,
+    pub(super) dir: &'a DataDir,
+    pub(super) endpoints: &'a Endpoints,
+    pub(super) door: &'a Door,
+    pub(super) ready: &'a Ready,
 }
 
-/// Forms or joins a cluster, unless the directory has one. TRUST is written before IDENTITY, because a directory
-/// with only the latter counts as one of an older release.
-async fn enter(
-    identity: Identity,
-    config: &Config,
-    access: &Access,
-    dir: &DataDir,
-    endpoints: &Endpoints,
-    door: &Door,
-) -> Result<Identity, ServeError> {
-    let security = door.security();
-    let line = if let Protection::Invited(line) = &access.protection { Some(line) } else { None };
-    let asking =
-        Asking { dialer: &Dialer { security: security.clone(), source: None }, line, roster: None };
-    let identity = match (identity.cluster_id, &config.start) {
-        (Some(own), start) => {
-            if let Start::Join(endpoints) = start {
-                asking.check_cluster(own, endpoints).await?;
+impl Entry<'_> {
+    /// Finds out who this node is, and writes it down before anybody hears of it.
+    pub(super) async fn establish(&self) -> Result<Established, ServeError> {
+        let Entry { config, dir, endpoints, door, .. } = *self;
+        let nonce = random();
+        let mut is_moved = false;
+        let identity = match dir.identity() {
+            Some(identity) => {
+                is_moved = check_place(dir, config.moved)?;
+                check_node_id(config, &identity)?;
+                identity
             }
-            identity
-        }
-        (None, Start::Existing) => return Err(no_cluster_here(config)),
-        (None, Start::Form) => found(identity, config, door).await?,
-        (None, Start::Join(members)) => {
-            reach::check(config, members, endpoints).await?;
-            security.save(dir)?;
-            dir.write_identity(identity)?;
-            asking.join_first(identity, config, members, endpoints).await?
-        }
-    };
-    security.save(dir)?;
-    if dir.identity().is_none_or(|written| written.cluster_id.is_none()) {
-        dir.write_identity(identity)?;
+            None => {
+                // Refuses traces of an older life.
+                dir.check_place(false)?;
+                new_identity(config)
+            }
+        };
+        door.introduce(identity.incarnation, nonce);
+        let identity = self.enter(identity).await?;
+        let security = door.security();
+        let cluster_id = identity.cluster_id.expect("every way here has set it");
+        let own = Own {
+            cluster_id: uuid::Uuid::from_bytes(cluster_id).to_string(),
+            node_id: identity.node_id,
+            incarnation: identity.incarnation,
+            nonce,
+            starts: dir.begin_life()?,
+            peer_endpoint: endpoints.peer.clone(),
+        };
+        let forms = (config.start == Start::Form || dir.founds()).then(|| Member {
+            peer_endpoint: endpoints.peer.clone(),
+            client_endpoint: endpoints.client.clone(),
+            incarnation: own.incarnation,
+            promote: true,
+            key: if security.is_secured() { security.key.clone() } else { String::new() },
+            ..Member::default()
+        });
+        let others = match &config.start {
+            Start::Join(members) => members.clone(),
+            Start::Existing | Start::Form => Vec::new(),
+        };
+        Ok(Established { own, forms, is_moved, others })
     }
-    protection::check_exposure(security)?;
-    Ok(identity)
+
+    /// Forms or joins a cluster, unless the directory has one. TRUST is written before IDENTITY, because a
+    /// directory with only the latter counts as one of an older release.
+    async fn enter(&self, identity: Identity) -> Result<Identity, ServeError> {
+        let Entry { config, dir, endpoints, door, ready, .. } = *self;
+        let security = door.security();
+        let identity = match (identity.cluster_id, &config.start) {
+            (Some(own), Start::Join(members)) => {
+                self.check_cluster(own, members).await?;
+                identity
+            }
+            (Some(_), Start::Existing | Start::Form) => identity,
+            (None, Start::Existing) => return Err(no_cluster_here(config)),
+            (None, Start::Form) => found(identity, config, door).await?,
+            (None, Start::Join(members)) => {
+                reach::check(config, members, endpoints).await?;
+                security.save(dir)?;
+                dir.write_identity(identity)?;
+                let dialer = &dialer(Arc::clone(security));
+                let asking = Asking { dialer, line: self.line(), roster: None };
+                asking.join_first(identity, config, members, endpoints, ready).await?
+            }
+        };
+        security.save(dir)?;
+        if dir.identity().is_none_or(|written| written.cluster_id.is_none()) {
+            dir.write_identity(identity)?;
+        }
+        protection::check_exposure(security)?;
+        Ok(identity)
+    }
+
+    /// Whether the join line and the members belong to this directory's cluster.
+    async fn check_cluster(&self, own: [u8; 16], members: &[String]) -> Result<(), ServeError> {
+        if self.line().is_some_and(|line| line.cluster_id != own) {
+            let what = "this directory belongs to another cluster than the join line";
+            return Err(ServeError::new(
+                "foreign-cluster",
+                what,
+                "",
+                "join with an empty --data-dir",
+            ));
+        }
+        let (plain, own) =
+            (dialer(Arc::new(Security::plain())), uuid::Uuid::from_bytes(own).to_string());
+        let members: Vec<&str> = members
+            .iter()
+            .filter(|member| **member != self.endpoints.client)
+            .map(String::as_str)
+            .collect();
+        // The first start writes TRUST before it begins the cluster.
+        if self.dir.founds() && self.dir.trust()?.is_none() {
+            others::check_none(&plain, &own, &members).await
+        } else if self.door.security().is_secured() {
+            // Keys keep secured clusters apart, and the word of a stranger must not stop a member.
+            Ok(())
+        } else {
+            others::check_same(&plain, &own, &members).await
+        }
+    }
+
+    fn line(&self) -> Option<&JoinLine> {
+        if let Protection::Invited(line) = &self.access.protection { Some(line) } else { None }
+    }
+}
+
+fn dialer(security: Arc<Security>) -> Dialer {
+    Dialer { security, source: None }
 }
 
 /// Whether the directory is a copy, which it may be only if the operator says so. That it is accepted
@@ -136,7 +178,11 @@ async fn found(identity: Identity, config: &Config, door: &Door) -> Result<Ident
         "--form creates a new cluster whenever the data directory is empty: remove it from now on, \
          especially from unit files"
     );
-    if let Some(caller) = runtime::until(runtime::now() + LISTEN, door.mistaken()).await {
+    let mut caller = runtime::until(runtime::now() + LISTEN, door.mistaken()).await;
+    if caller.is_none() && door.was_knocked() {
+        caller = runtime::until(runtime::now() + GREETING_MAX, door.mistaken()).await;
+    }
+    if let Some(caller) = caller {
         let dir = config.data_dir.display();
         let member = caller.to.map_or_else(|| "a member".to_owned(), |(id, _)| format!("n{id}"));
         return Err(ServeError::new(
@@ -193,10 +239,11 @@ fn no_cluster_here(config: &Config) -> ServeError {
     ServeError::new(
         "no-cluster-here",
         format!("data directory {} belongs to no cluster", config.data_dir.display()),
-        "it is empty: this is a first start, or the directory was wiped",
+        "it is empty: this is a first start, its disk is not mounted, or the directory was wiped",
         format!(
-            "form a new cluster with holdfast form, or join one with its join line or --join \
-             HOST:PORT; if {node} was a member before, remove it from the cluster first and join as a new node"
+            "{MOUNTED} If {node} has lost its data, remove it from the cluster and join as a new node. \
+             For a first start, form a cluster with holdfast form, or join one with its join line or \
+             --join HOST:PORT"
         ),
     )
 }

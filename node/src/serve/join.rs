@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use holdfast_proto::secrets::JoinLine;
 use holdfast_proto::tls::Untrusted;
+use holdfast_proto::v1;
 use holdfast_proto::v1::cluster_client::ClusterClient;
-use holdfast_proto::{succeeds, v1};
 use tonic::Code;
 use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
-use super::{Endpoints, ServeError, protection};
+use super::error::MOUNTED;
+use super::{Endpoints, Ready, ServeError, protection};
 use crate::config::Config;
 use crate::grpc::{join, own_cluster};
 use crate::raft::network::{Dialer, Expected};
@@ -18,16 +19,16 @@ use crate::raft::roster::Roster;
 use crate::runtime;
 use crate::store::{Identity, Network};
 
-/// How long one endpoint may take to answer.
+/// How long one endpoint may take to answer. A join through a follower takes about ten round trips.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// How long one endpoint may take to name its cluster.
-const STATUS_MAX: Duration = Duration::from_secs(1);
 /// Pause between tries to reach a cluster that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// After this time the log says again why a node still waits to join. The time doubles up to
 /// [`SAY_AGAIN_MAX`], so that a node that waits for days does not fill its log.
 const SAY_AGAIN_FIRST: Duration = Duration::from_secs(10);
 const SAY_AGAIN_MAX: Duration = Duration::from_secs(600);
+
+const ADVERTISED: &str = "check --advertise-client and --advertise-peer";
 
 /// How this node asks.
 pub(super) struct Asking<'a> {
@@ -47,57 +48,14 @@ pub(super) enum Asked {
 }
 
 impl Asking<'_> {
-    /// Whether the endpoints belong to this directory's cluster, as far as they answer.
-    pub(super) async fn check_cluster(
-        &self,
-        own: [u8; 16],
-        endpoints: &[String],
-    ) -> Result<(), ServeError> {
-        if self.line.is_some_and(|line| line.cluster_id != own) {
-            let what = "this directory belongs to another cluster than the join line";
-            return Err(ServeError::new(
-                "foreign-cluster",
-                what,
-                "",
-                "join with an empty --data-dir",
-            ));
-        }
-        if self.dialer.security.is_secured() {
-            // Keys keep secured clusters apart, and the word of a stranger must not stop a node.
-            return Ok(());
-        }
-        let own = uuid::Uuid::from_bytes(own).to_string();
-        for endpoint in endpoints {
-            let Ok(mut client) = self.dial(endpoint).await else { continue };
-            let deadline = runtime::now() + STATUS_MAX;
-            let answer = runtime::until(deadline, client.status(v1::StatusRequest {})).await;
-            let Some(Ok(answer)) = answer else { continue };
-            let other = answer.into_inner().header.unwrap_or_default().cluster_id;
-            if succeeds(&other, &own) {
-                return Err(ServeError::replaced(&other));
-            }
-            // A node of the replaced cluster stops when it meets this one.
-            if other != own && !succeeds(&own, &other) {
-                return Err(ServeError::new(
-                    "foreign-cluster",
-                    format!(
-                        "this directory belongs to cluster {own}, but {endpoint} belongs to {other}"
-                    ),
-                    "a node cannot move to another cluster",
-                    "stop that node if it is left from before a restore; else use the directory with its \
-                 own cluster, or join with an empty --data-dir",
-                ));
-            }
-        }
-        Ok(())
-    }
-
+    /// Asks until a cluster takes this node in, or refuses it for good.
     pub(super) async fn join_first(
         &self,
         identity: Identity,
         config: &Config,
         members: &[String],
         endpoints: &Endpoints,
+        ready: &Ready,
     ) -> Result<Identity, ServeError> {
         let request = v1::JoinRequest {
             node_id: config.node_id.unwrap_or(0),
@@ -130,6 +88,10 @@ impl Asking<'_> {
                 }
                 Err(Asked::Refused(error)) => return Err(error),
                 Err(Asked::NoAnswer(cause)) => {
+                    if told.is_empty() && self.line.is_none() {
+                        tracing::info!("the data directory is new; {MOUNTED}");
+                    }
+                    ready.tell();
                     if told != cause || runtime::now() >= say_again {
                         tracing::info!("waiting to join a cluster: {cause}");
                         told = cause;
@@ -203,8 +165,8 @@ impl Asking<'_> {
                 format!("the cluster refuses this directory as n{node_id}"),
                 format!("{message}; this directory is new: was the old one wiped?"),
                 format!(
-                    "remove the old node (holdfast members remove n{node_id}), then join with an \
-                 empty directory and without --node-id"
+                    "is the disk mounted? If the data is lost, remove the old node (holdfast members remove \
+                     n{node_id}), then join with an empty directory and without --node-id"
                 ),
             ),
             "COPIED_DIRECTORY" => ServeError::new(
@@ -219,12 +181,16 @@ impl Asking<'_> {
                 message,
                 "omit --node-id; the cluster then chooses an id",
             ),
-            "BAD_REQUEST" => ServeError::new(
+            // The address of a member is refused like this.
+            "BAD_REQUEST" if self.roster.is_none() => ServeError::new(
                 "join-failed",
                 "the cluster refuses this node",
                 message,
-                "check --advertise-client and --advertise-peer",
+                format!("{MOUNTED} Otherwise {ADVERTISED}"),
             ),
+            "BAD_REQUEST" => {
+                ServeError::new("join-failed", "the cluster refuses this node", message, ADVERTISED)
+            }
             "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
             // A member gets these from a node that is behind, or ahead.
             "NOT_INVITED" | "UNAUTHENTICATED" | "TLS_REQUIRED" if self.roster.is_none() => {
@@ -237,7 +203,9 @@ impl Asking<'_> {
 }
 
 fn not_invited(what: &str, cause: &str) -> ServeError {
-    let help = "get a join line with holdfast members invite, and run it on this machine";
+    let help = format!(
+        "{MOUNTED} Otherwise get a join line with holdfast members invite, and run it on this machine"
+    );
     ServeError::new("not-invited", what, cause, help)
 }
 

@@ -9,6 +9,7 @@
 //! consensus, close the stores; bounded, so that a supervisor never has to kill.
 
 mod accept;
+mod admin;
 mod announce;
 mod error;
 mod found;
@@ -16,25 +17,29 @@ mod handshake;
 mod http;
 mod identity;
 mod join;
+mod others;
 mod protection;
 mod reach;
+mod ready;
+mod servers;
 mod trust;
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tonic::transport::Server;
 
 pub(crate) use error::RECOVERED_AS;
 pub use error::ServeError;
 pub use found::{Formed, form};
-use handshake::Handshakes;
+use identity::Entry;
 pub use protection::{Access, Protection};
 pub use reach::own_ip;
+use ready::Ready;
+use servers::Servers;
 
 use crate::assemble::{Parts, assemble};
 use crate::config::Config;
@@ -45,20 +50,15 @@ use crate::raft::network::{Dialer, Peers};
 use crate::raft::roster::Roster;
 use crate::runtime::watch;
 use crate::store::{DataDir, sync};
-use crate::{disk_watch, grpc, runtime};
+use crate::{disk_watch, runtime};
 
-/// Requests in flight on one client connection; more wait in the connection.
-const CALLS_PER_CONNECTION_MAX: usize = 256;
-/// Pings on client connections: a client that is gone without a word frees its calls.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-const KEEPALIVE_MAX: Duration = Duration::from_secs(10);
 /// How long a new cluster of one node may take before clients are served all the same.
 const FORM_MAX: Duration = Duration::from_secs(2);
-/// How long one attempt to hand over the lead may take. Consensus gives up after the shortest election
-/// time-out (150 ms) and does not try again by itself.
+/// How long one attempt to hand over the lead may take between near nodes. Consensus gives up after the
+/// shortest election time-out (150 ms) and does not try again by itself.
 const HAND_OVER_MAX: Duration = Duration::from_millis(300);
 const HAND_OVERS_MAX: usize = 3;
-/// How long calls in flight may take to finish once the node stops.
+/// How long calls in flight may take to finish once the node stops; between far nodes, one round of reads.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// Something to wait for. Boxed where it is made, so that a node's code is compiled into this crate
 /// and not again into each program that runs one.
@@ -88,25 +88,30 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     config.validate().map_err(|invalid| ServeError::invalid(&invalid))?;
     sync::set_unsafe_no_sync(config.unsafe_no_sync);
     let (stop_reason, mut stopped_for) = watch::channel(None);
+    let ready = Ready::new();
     let dir = open(&config, stop_reason.clone())?;
     let security = Arc::new(protection::decide(&config, &access, &dir)?);
     let sockets = Sockets::bind(&config).await?;
     let endpoints = sockets.endpoints(&config)?;
-    // Not later: joining and electing wait for other machines, for longer than a start may take.
-    // But whoever starts a new cluster needs its admin's file next.
-    let owes_admin = security.trust(|trust| trust.owes_admin);
-    if !owes_admin {
-        tell_ready();
-    }
     // From here on whoever calls learns who this is; what it asks for has to wait for the node.
-    let door = Door::new(Arc::clone(&security));
-    let mut servers = Servers::start(&door, sockets.peer);
+    let door = Door::new(security);
+    let mut servers = Servers::start(&door, &dir, sockets.client, sockets.peer);
+    let entry = Entry {
+        config: &config,
+        access: &access,
+        dir: &dir,
+        endpoints: &endpoints,
+        door: &door,
+        ready: &ready,
+    };
     let identity = tokio::select! {
-        identity = identity::establish(&config, &access, &dir, &endpoints, &door) => identity?,
+        identity = entry.establish() => identity?,
         () = &mut stop => return Ok(()),
     };
+    let (id, cluster) = (identity.own.node_id, &identity.own.cluster_id);
     if access.only_join {
-        tracing::info!("joined as n{}; start the node with holdfast serve", identity.own.node_id);
+        let addr = config.client_addr;
+        tracing::info!("joined as n{id}; start the node with holdfast serve --client-addr {addr}");
         return Ok(());
     }
     if !config.unsafe_no_sync {
@@ -119,52 +124,27 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         running = Running::start(config, dir, &identity, &door, stop_reason) => running?,
         () = &mut stop => return Ok(()),
     };
-    let node = &running.node;
-    tracing::info!(
-        "n{} of cluster {} serves clients at {} and peers at {}",
-        identity.own.node_id,
-        identity.own.cluster_id,
-        endpoints.client,
-        endpoints.peer
-    );
+    let (node, Endpoints { client, peer }) = (&running.node, &endpoints);
+    tracing::info!("n{id} of cluster {cluster} serves clients at {client} and peers at {peer}");
     if identity.forms.is_some() {
         // The first sessions of a new cluster are to have numbers that no other cluster has.
         node.reach_newest_level(runtime::now() + FORM_MAX).await;
         found::begun(&node.dir);
     }
-    if owes_admin {
-        let adding = trust::add_admin(Arc::clone(node), endpoints.client.clone(), access.on_formed);
-        node.tasks.spawn(tell_ready_after(adding));
-    }
-    node.tasks.spawn(trust::follow(Arc::clone(node), servers.handshakes.links.clone()));
-    servers.serve_clients(node, sockets.client);
+    node.tasks.spawn(admin::run(Arc::clone(node), client.clone(), access.on_formed, ready));
+    node.tasks.spawn(trust::follow(Arc::clone(node), servers.links.clone()));
+    servers.serve_clients(node);
     let cause = tokio::select! {
         () = &mut stop => None,
         text = wait_for_cause(&mut stopped_for) => Some(ServeError::stopped(node, &text)),
         error = announce::run(node, &identity, &endpoints) => {
             // No leader will answer this node again, so the calls that it holds are not waited for.
-            servers.client.iter().for_each(runtime::JoinHandle::abort);
+            servers.abandon_clients();
             Some(error)
         }
     };
     running.stop(servers).await;
     cause.map_or(Ok(()), Err)
-}
-
-fn tell_ready() {
-    if let Err(error) = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]) {
-        tracing::warn!("cannot tell the service manager that the node listens: {error}");
-    }
-}
-
-/// Carries out a step that may need a quorum; the service manager does not wait long for it.
-async fn tell_ready_after(step: impl Future<Output = ()>) {
-    let mut step = pin!(step);
-    let is_done = runtime::until(runtime::now() + FORM_MAX, &mut step).await.is_some();
-    tell_ready();
-    if !is_done {
-        step.await;
-    }
 }
 
 fn open(config: &Config, on_fault: watch::Sender<Option<String>>) -> Result<DataDir, ServeError> {
@@ -243,7 +223,15 @@ impl Running {
         let parts = Parts { config, dir: dir.clone(), peers, forms, is_moved, stop_reason };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
-        trust::begin(&node).await?;
+        // From the log: the roster and the applied state may not have the membership yet.
+        let members = node.raft.with_raft_state(|state| {
+            let members = state.membership_state.effective().membership().nodes();
+            members.map(|(id, member)| (*id, member.clone())).collect()
+        });
+        let members =
+            members.await.map_err(|error| ServeError::stopped(&node, &error.to_string()))?;
+        trust::begin(&node, &members)?;
+        reach::check_member(&node.config, identity, members).await?;
         door.open(&node);
         // Somebody may have said so while it was starting.
         if let Some(lost) = dir.forgot() {
@@ -259,7 +247,7 @@ impl Running {
         hand_over(node).await;
         node.applied.end_watches();
         node.closing.send_replace(true);
-        servers.stop().await;
+        servers.stop(DRAIN_MAX.max(node.reads.round_max())).await;
         node.tasks.abort();
         if let Err(error) = node.raft.shutdown().await {
             tracing::warn!("cannot stop consensus: {error}");
@@ -282,89 +270,9 @@ async fn hand_over(node: &Node) {
         if !leads() || node.raft.voter_ids().count() == 1 {
             return;
         }
-        refused = node.move_lead(None, runtime::now() + HAND_OVER_MAX).await.err();
+        refused = node.move_lead(None, node.hand_over_deadline(HAND_OVER_MAX)).await.err();
     }
     if let Some(refused) = refused {
         tracing::warn!("cannot hand over the lead: {refused}");
     }
-}
-
-/// Both servers. Dropping them closes both ports.
-struct Servers {
-    handshakes: Handshakes,
-    stop: watch::Sender<bool>,
-    client: Option<runtime::JoinHandle<()>>,
-    peer: runtime::JoinHandle<()>,
-}
-
-impl Servers {
-    /// Serves peers, whatever is behind the door.
-    fn start(door: &Door, listener: TcpListener) -> Servers {
-        let handshakes =
-            Handshakes { security: Arc::clone(door.security()), links: Default::default() };
-        let peer = Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
-            .http2_keepalive_timeout(Some(KEEPALIVE_MAX))
-            .tcp_nodelay(true)
-            .add_routes(grpc::peer::peer_routes(door));
-        // Until it is dropped: a node that stops goes on learning from the next leader, which is
-        // what the last reads of its clients wait for.
-        let peer = spawn_server(
-            peer,
-            accept::peers(listener, handshakes.clone()),
-            Box::pin(std::future::pending()),
-        );
-        Servers { handshakes, stop: watch::channel(false).0, client: None, peer }
-    }
-
-    fn serve_clients(&mut self, node: &Arc<Node>, listener: TcpListener) {
-        let client = Server::builder()
-            .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
-            .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
-            .http2_keepalive_timeout(Some(KEEPALIVE_MAX))
-            .tcp_nodelay(true)
-            .accept_http1(true)
-            .add_routes(http::client_routes(node));
-        let mut stopping = self.stop.subscribe();
-        let stop = async move {
-            // An error means that the node is gone, which is a stop as well.
-            let _ = stopping.wait_for(|stop| *stop).await;
-        };
-        self.client = Some(spawn_server(
-            client,
-            accept::clients(listener, self.handshakes.clone()),
-            Box::pin(stop),
-        ));
-    }
-
-    /// Takes no more calls of clients, lets those in flight finish for a bounded time, then closes
-    /// both ports.
-    async fn stop(mut self) {
-        self.stop.send_replace(true);
-        if let Some(client) = &mut self.client {
-            // Whoever is not done by then is cut off.
-            let _ = runtime::until(runtime::now() + DRAIN_MAX, client).await;
-        }
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        if let Some(client) = &self.client {
-            client.abort();
-        }
-        self.peer.abort();
-    }
-}
-
-fn spawn_server(
-    router: tonic::transport::server::Router,
-    incoming: accept::Incoming,
-    stop: Boxed<()>,
-) -> runtime::JoinHandle<()> {
-    runtime::spawn(async move {
-        if let Err(error) = router.serve_with_incoming_shutdown(incoming, stop).await {
-            tracing::error!("serve: {error}");
-        }
-    })
 }

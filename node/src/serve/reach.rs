@@ -1,4 +1,4 @@
-//! Whether the nodes of other machines can reach a node that wants to join them.
+//! Whether the nodes of other machines can reach a node that joins them, or is a member.
 //!
 //! A loopback address means each machine itself. A node that gives one to others would be dialled by
 //! each of them on its own machine, where another node may answer.
@@ -6,10 +6,13 @@
 //! Left out: everything else that may be wrong with an address; the cluster dials a newcomer before
 //! it takes it in.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
+use super::identity::Established;
 use super::{Endpoints, ServeError};
 use crate::config::{Config, PEER_PORT};
+use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::is_loopback;
 
@@ -24,23 +27,63 @@ pub(super) async fn check(
     runtime::blocking(move || look(&config, &members, &own)).await
 }
 
+/// Refuses a member that was started without its address, and would listen on loopback while the others are on
+/// other machines. It only warns if the address was given or the directory was moved, because the other members
+/// may be about to move here too.
+pub(super) async fn check_member(
+    config: &Config,
+    identity: &Established,
+    mut members: BTreeMap<u64, Member>,
+) -> Result<(), ServeError> {
+    let (id, peer) = (identity.own.node_id, &identity.own.peer_endpoint);
+    let has_moved = members.remove(&id).is_none_or(|recorded| recorded.peer_endpoint != *peer);
+    if !has_moved || !is_loopback(peer) || config.advertise_peer.is_some() {
+        return Ok(());
+    }
+    let recorded: Vec<String> = members.into_values().map(|member| member.peer_endpoint).collect();
+    // A node that has not run since it joined knows only the members that it is told.
+    let lists = [recorded, identity.others.clone()].into_iter().filter(|list| !list.is_empty());
+    let found: Option<Vec<SocketAddr>> =
+        runtime::blocking(move || lists.map(|list| elsewhere(&list)).collect()).await;
+    let Some(&other) = found.unwrap_or_default().first() else { return Ok(()) };
+    let error =
+        unreachable(config, &format!("the other members cannot reach n{id} at {peer}"), other);
+    if config.client_addr == Config::new("").client_addr && !identity.is_moved {
+        let help = format!(
+            "{}; if all members move to this machine, add --advertise-peer {peer}",
+            error.help()
+        );
+        return Err(ServeError::new("bad-config", error.what(), error.cause(), help));
+    }
+    tracing::warn!("{error}; {}", error.help());
+    Ok(())
+}
+
 fn look(config: &Config, members: &[String], own: &Endpoints) -> Result<(), ServeError> {
     // Where both addresses were given as loopback ones, something carries them between machines.
     let is_meant = is_loopback(&own.client) && config.advertise_peer.is_some();
     if !is_loopback(&own.peer) || is_meant {
         return Ok(());
     }
+    let what = format!("the nodes of the cluster to join cannot reach this node at {}", own.peer);
+    elsewhere(members).map_or(Ok(()), |other| Err(unreachable(config, &what, other)))
+}
+
+/// The first of these endpoints that is on another machine. Blocks to look up names.
+fn elsewhere(endpoints: &[String]) -> Option<SocketAddr> {
     // A name that is not known yet says nothing.
-    let found = members.iter().filter_map(|member| member.to_socket_addrs().ok()).flatten();
-    let Some(elsewhere) = found.into_iter().find(|addr| !is_here(addr.ip())) else { return Ok(()) };
-    Err(ServeError::new(
+    let mut found =
+        endpoints.iter().filter_map(|endpoint| endpoint.to_socket_addrs().ok()).flatten();
+    found.find(|addr| !is_here(addr.ip()))
+}
+
+fn unreachable(config: &Config, what: &str, other: SocketAddr) -> ServeError {
+    ServeError::new(
         "bad-config",
-        format!("the nodes of the cluster to join cannot reach this node at {}", own.peer),
-        format!(
-            "{elsewhere} is on another machine, and a loopback address works on one machine only"
-        ),
-        format!("use addresses of this machine: {}", flags(config, own_ip(elsewhere))),
-    ))
+        what,
+        format!("{other} is on another machine, and a loopback address works on one machine only"),
+        format!("use addresses of this machine: {}", flags(config, own_ip(other))),
+    )
 }
 
 /// The flags that make this node reachable at `ip`.

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -18,10 +17,9 @@ use super::link::{self, Link, Pass, Proof};
 use crate::grpc::Calls;
 use crate::grpc::status::to_stranger;
 use crate::node::Node;
+use crate::security::tokens;
 use crate::{audit, runtime};
 
-/// How long a node that does not know a token may take to find out whether it is only behind.
-const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 /// The only call that nodes make here in their own name.
 const JOIN: &str = "/holdfast.v1.Cluster/Join";
 
@@ -69,17 +67,27 @@ pub(crate) async fn identify(
     if !node.peers.security().is_secured() {
         link.passed(Pass::Unsecured);
     } else if !is_probe(path) || secret(request.headers()).is_some() {
-        match admit(&Calls(node), &link, path, secret(request.headers())).await {
+        let calls = Calls(node);
+        match admit(&calls, &link, path, secret(request.headers())).await {
             Ok(who) => {
                 request.extensions_mut().insert(Arc::new(Caller { who, ip: link.remote.ip() }))
             }
             Err(status) => {
+                calls.0.measures.refused(reason(&status));
                 audit::refused(link.remote.ip(), status.message());
                 return refusal(request.headers(), status);
             }
         };
+    } else {
+        return link.calls.run_probe(request, next).await;
     }
-    next.run(request).await
+    link.calls.run(request, next).await
+}
+
+/// The label of a refusal of [`admit`] in the metrics.
+fn reason(status: &Status) -> &'static str {
+    let reasons = [(Code::PermissionDenied, "FORBIDDEN"), (Code::Unavailable, "NO_LEADER")];
+    reasons.iter().find(|(code, _)| *code == status.code()).map_or("UNAUTHENTICATED", |it| it.1)
 }
 
 /// Probes of container runtimes and balancers have no credential, and often no TLS.
@@ -98,8 +106,10 @@ async fn admit(
     }
     let key = link.key().filter(|_| path == JOIN);
     let mut found = calls.checked(find(&calls.0, secret, key))?;
-    if found.is_none() && secret.is_some() {
-        calls.0.read(false, runtime::now() + CATCH_UP_MAX).await.map_err(|_| {
+    if let (None, Some(token)) = (&found, &secret) {
+        link.cut_if_retired(&calls.0.applied.state(), trust::id_of(token));
+        // This node may only be behind.
+        calls.0.read(false, runtime::now() + calls.0.reads.round_max()).await.map_err(|_| {
             to_stranger(
                 Code::Unavailable,
                 "NO_LEADER",
@@ -116,8 +126,8 @@ async fn admit(
             "the call has no token; use a credential file",
         ),
     })?;
-    if let Who::Client(Credential { name, role, hash, .. }) = &who {
-        link.passed(Pass::Credential(trust::id_of(hash)));
+    if let (Who::Client(Credential { name, role, hash, .. }), Some(secret)) = (&who, &secret) {
+        link.passed(Pass::Token { id: trust::id_of(secret), of: trust::id_of(hash) });
         if path == "/metrics" && !matches!(role, Role::Admin | Role::Monitor) {
             let message = format!("credential {name} may not read metrics; that needs a monitor");
             return Err(Status::permission_denied(message));
@@ -136,12 +146,12 @@ fn find(node: &Node, secret: Option<SecretHash>, key: Option<&str>) -> Result<Op
     Ok(match key {
         Some(key) => trust::invitation(&state, &secret)?
             .map(|_| Who::Invited { secret, key: key.to_owned() }),
-        None => trust::credential(&state, &secret)?.map(Who::Client),
+        None => tokens::holder(&state, &secret)?.map(Who::Client),
     })
 }
 
 /// The hash of the bearer token (RFC 6750). Only hashes are compared, so timing tells nothing about a token.
-fn secret(headers: &HeaderMap) -> Option<SecretHash> {
+pub(crate) fn secret(headers: &HeaderMap) -> Option<SecretHash> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| sha256(token.trim().as_bytes()))
 }
@@ -153,7 +163,8 @@ pub(super) fn tls_required() -> Status {
 }
 
 pub(super) fn unknown_token() -> Status {
-    let message = "the cluster does not know this token: its credential was removed or renewed";
+    let message =
+        "the cluster does not know this token: its credential was removed, rotated or renewed";
     to_stranger(Code::Unauthenticated, "UNAUTHENTICATED", message)
 }
 

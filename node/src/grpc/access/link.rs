@@ -2,6 +2,8 @@
 //!
 //! Closing the connection ends all its streams, even those whose caller has stopped reading.
 
+mod calls;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +14,11 @@ use std::time::Duration;
 use futures::task::AtomicWaker;
 use holdfast_machine::{State, trust};
 
+pub(crate) use calls::CALLS_MAX;
+
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant};
+use crate::security::tokens;
 
 /// How long a connection to a secured node stays open before its caller has proved who it is.
 const STRANGER_MAX: Duration = Duration::from_secs(10);
@@ -22,6 +27,7 @@ const STRANGER_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Link {
     pub(crate) remote: SocketAddr,
     pub(super) proof: Proof,
+    pub(super) calls: calls::Calls,
     since: Instant,
     /// Why its calls were let in. A proxy sends the calls of several callers on one connection.
     passes: Mutex<BTreeSet<Pass>>,
@@ -47,8 +53,8 @@ pub(super) enum Pass {
     Unsecured,
     /// The connection has the key of a member.
     Member,
-    /// The call had the token of the credential with this id.
-    Credential(u64),
+    /// The call had the token with this id, of the credential with the id `of`.
+    Token { id: u64, of: u64 },
 }
 
 impl Link {
@@ -66,12 +72,31 @@ impl Link {
         self.is_cut.load(Ordering::Acquire)
     }
 
+    /// Closes the connection before the next sweep if it has used a token that is retired by now. Its client then
+    /// connects with its new file and repeats the call, where a refusal would reach the program.
+    pub(super) fn cut_if_retired(&self, state: &State, token: u64) {
+        let is_retired = |pass: &Pass| match *pass {
+            Pass::Token { id, of } => {
+                id == token && trust::has_credential(state, of) && !tokens::is_valid(state, id, of)
+            }
+            Pass::Unsecured | Pass::Member => false,
+        };
+        if locked(&self.passes).iter().any(is_retired) {
+            self.cut();
+        }
+    }
+
+    fn cut(&self) {
+        self.is_cut.store(true, Ordering::Release);
+        self.task.wake();
+    }
+
     fn may_stay(&self, state: &State, roster: &Roster) -> bool {
         let passes = locked(&self.passes);
         let holds = |pass: &Pass| match pass {
             Pass::Unsecured => false,
             Pass::Member => self.key().is_some_and(|key| roster.holder(key).is_some()),
-            Pass::Credential(id) => trust::has_credential(state, *id),
+            Pass::Token { id, of } => tokens::is_valid(state, *id, *of),
         };
         passes.iter().all(holds) && (!passes.is_empty() || self.since.elapsed() < STRANGER_MAX)
     }
@@ -83,8 +108,9 @@ pub(crate) struct Links(Arc<Mutex<Vec<Weak<Link>>>>);
 
 impl Links {
     pub(crate) fn open(&self, remote: SocketAddr, proof: Proof) -> Arc<Link> {
-        let (passes, is_cut, task) = Default::default();
-        let link = Arc::new(Link { remote, proof, since: runtime::now(), passes, is_cut, task });
+        let (calls, passes, is_cut, task) = Default::default();
+        let link =
+            Arc::new(Link { remote, proof, calls, since: runtime::now(), passes, is_cut, task });
         let mut links = locked(&self.0);
         if links.len() == links.capacity() {
             links.retain(|link| link.strong_count() > 0);
@@ -101,8 +127,7 @@ impl Links {
         for link in locked(&self.0).iter().filter_map(Weak::upgrade) {
             // A credential may have been added, and used, since the state was taken.
             if !link.may_stay(&state, roster) && !link.may_stay(&node.applied.state(), roster) {
-                link.is_cut.store(true, Ordering::Release);
-                link.task.wake();
+                link.cut();
             }
         }
     }

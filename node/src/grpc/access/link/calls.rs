@@ -1,0 +1,92 @@
+//! The limit on the calls of one client connection. A stream counts until its answer begins.
+//!
+//! Invariant: the request of a known caller is read while it waits. Unread bytes would use up the connection's
+//! window (RFC 9113, section 5.2), and the calls in progress would never get the rest of their requests.
+
+use std::pin::pin;
+
+use axum::body::{Body, Bytes};
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
+use futures::{StreamExt as _, stream};
+use holdfast_machine::grouped;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tonic::{Code, Status};
+
+use crate::grpc::status::to_stranger;
+
+/// Calls in progress on one connection; more wait.
+pub(crate) const CALLS_MAX: u32 = 256;
+/// The requests of the waiting calls of one connection, in bytes: over a hundred of the largest values.
+const WAITING_BYTES_MAX: usize = 128 << 20;
+
+/// See the module.
+pub(crate) struct Calls {
+    places: Semaphore,
+    waiting_bytes: Semaphore,
+}
+
+impl Default for Calls {
+    fn default() -> Calls {
+        let places = Semaphore::new(CALLS_MAX as usize);
+        Calls { places, waiting_bytes: Semaphore::new(WAITING_BYTES_MAX) }
+    }
+}
+
+impl Calls {
+    /// Carries out a call when it has a place.
+    pub(crate) async fn run(&self, request: Request, next: Next) -> Response {
+        let (_place, request) = match self.places.try_acquire() {
+            Ok(place) => (place, request),
+            // Boxed because it is rare, and would make the future of every call larger.
+            Err(_) => match Box::pin(self.wait(request)).await {
+                Ok(waited) => waited,
+                Err(status) => return status.into_http(),
+            },
+        };
+        next.run(request).await
+    }
+
+    /// The same for a probe. Its request is tiny, and a stranger gets no memory for a larger one.
+    pub(crate) async fn run_probe(&self, request: Request, next: Next) -> Response {
+        let _place = self.place().await;
+        next.run(request).await
+    }
+
+    async fn wait(&self, request: Request) -> Result<(SemaphorePermit<'_>, Request), Status> {
+        let (head, body) = request.into_parts();
+        let (mut rest, mut read) = (body.into_data_stream().fuse(), Vec::new());
+        let (mut place, mut room) = (pin!(self.place()), self.room(0)?);
+        let place = loop {
+            tokio::select! {
+                biased;
+                place = &mut place => break place,
+                Some(bytes) = rest.next() => {
+                    let bytes = bytes.map_err(|error| Status::cancelled(error.to_string()))?;
+                    room.merge(self.room(bytes.len())?);
+                    read.extend_from_slice(&bytes);
+                }
+            }
+        };
+        let body = Body::from_stream(stream::iter([Ok(Bytes::from(read))]).chain(rest));
+        Ok((place, Request::from_parts(head, body)))
+    }
+
+    async fn place(&self) -> SemaphorePermit<'_> {
+        self.places.acquire().await.expect("it is never closed")
+    }
+
+    fn room(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
+        let room = self.waiting_bytes.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX));
+        room.map_err(|_| {
+            let message = format!(
+                "overloaded: {CALLS_MAX} calls of this connection are in progress, and calls of {} bytes are \
+                 waiting; the limit is {}",
+                grouped(WAITING_BYTES_MAX - self.waiting_bytes.available_permits() + bytes),
+                grouped(WAITING_BYTES_MAX)
+            );
+            to_stranger(Code::Unavailable, "OVERLOADED", &message)
+        })
+    }
+}

@@ -1,0 +1,169 @@
+//! `admin.credential` in the data directory: written for a new admin, and kept naming all members.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use holdfast_machine::limits::INVITATION_TTL_MS_MAX;
+use holdfast_machine::trust::{self, Authority, Command, Credential, FIRST_ADMIN, Role};
+use holdfast_proto::secrets::{CredentialFile, JoinLine};
+use openraft::async_runtime::WatchReceiver as _;
+use tonic::Code;
+use tonic::metadata::MetadataMap;
+
+use super::FORM_MAX;
+use super::protection::OnFormed;
+use super::ready::Ready;
+use super::trust::{Failure, save, take_over};
+use crate::grpc::Calls;
+use crate::node::Node;
+use crate::security::certificates::new_authority;
+use crate::{audit, runtime};
+
+const FILE: &str = "admin.credential";
+/// How long one attempt waits for a leader.
+const LEADER_MAX: Duration = Duration::from_secs(10);
+/// Pause after a failed attempt.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How many nodes a new cluster invites: enough to survive the loss of one.
+const INVITED: usize = 2;
+
+/// Ends the start, and runs for the node's life. `endpoint` is where clients reach this node.
+pub(super) async fn run(
+    node: Arc<Node>,
+    endpoint: String,
+    on_formed: Option<OnFormed>,
+    ready: Ready,
+) {
+    if node.peers.security().trust(|trust| trust.owes_admin) {
+        // The next command needs the file, but a service manager must not wait long for a quorum.
+        let mut adding = pin!(add(&node, endpoint.clone(), on_formed));
+        let added = runtime::until(runtime::now() + FORM_MAX, &mut adding).await;
+        ready.tell();
+        let added = match added {
+            Some(added) => added,
+            None => adding.await,
+        };
+        if let Err(error) = added {
+            // The other credentials still work.
+            tracing::error!("cannot write {FILE}; the next start tries again: {error}");
+        }
+    }
+    ready.tell();
+    follow_members(&node, &endpoint).await;
+}
+
+/// Keeps the members in the file, so that it works while this node is down.
+async fn follow_members(node: &Node, endpoint: &str) {
+    let (own, mut metrics, mut named) =
+        (node.peers.own().node_id, node.raft.server_metrics(), Vec::new());
+    loop {
+        let membership = Arc::clone(&metrics.borrow_watched().membership_config);
+        let others = membership.nodes().filter(|(id, _)| **id != own);
+        let others = others.map(|(_, member)| member.client_endpoint.clone());
+        let endpoints: Vec<String> = std::iter::once(endpoint.to_owned())
+            .chain(others)
+            .filter(|it| !it.is_empty())
+            .collect();
+        // The membership is empty until consensus has read it.
+        if membership.nodes().any(|(id, _)| *id == own) && endpoints != named {
+            named.clone_from(&endpoints);
+            let path = node.dir.path().join(FILE);
+            if let Err(error) = runtime::blocking(move || name(&path, endpoints)).await {
+                tracing::warn!("cannot write the members into {FILE}: {error}");
+            }
+        }
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Replaces the endpoints in the file, unless the operator has taken it away or made it a link.
+fn name(path: &Path, endpoints: Vec<String>) -> io::Result<()> {
+    let Some(before) = path.symlink_metadata().ok().filter(fs::Metadata::is_file) else {
+        return Ok(());
+    };
+    let mut file = CredentialFile::read(path)?;
+    if file.endpoints == endpoints {
+        return Ok(());
+    }
+    file.endpoints = endpoints;
+    file.write(path)?;
+    // The operator may have shared it with a group. Units may forbid chown(2), so it is called only then.
+    let after = path.metadata()?;
+    if (after.uid(), after.gid()) != (before.uid(), before.gid()) {
+        std::os::unix::fs::chown(path, Some(before.uid()), Some(before.gid()))?;
+    }
+    fs::set_permissions(path, before.permissions())
+}
+
+/// Adds an admin and writes its file, as soon as there is a quorum. A new cluster also gets its CA.
+async fn add(
+    node: &Arc<Node>,
+    endpoint: String,
+    on_formed: Option<OnFormed>,
+) -> Result<(), Failure> {
+    let state = loop {
+        node.reach_newest_level(runtime::now() + LEADER_MAX).await;
+        match node.read(false, runtime::now() + LEADER_MAX).await {
+            Ok(state) => break state,
+            Err(_) => runtime::sleep(RETRY_PAUSE).await,
+        }
+    };
+    let (present, taken) = (trust::authority(&state)?, trust::credentials(&state)?);
+    let mut names = std::iter::once(FIRST_ADMIN.to_owned())
+        .chain((2..).map(|nth| format!("{FIRST_ADMIN}-{nth}")));
+    let name =
+        names.find(|name| taken.iter().all(|other| other.name != *name)).expect("they are endless");
+    let authority = present.clone().unwrap_or_else(|| {
+        let new = new_authority();
+        Authority { certificate: new.certificate, key: new.key }
+    });
+    let file = CredentialFile::new(&name, vec![endpoint], &authority.certificate);
+    let (hash, path) = (file.token.hash(), node.dir.path().join(FILE));
+    let command = match present {
+        Some(_) => {
+            Command::Add(Credential { name, hash, role: Role::Admin, namespaces: Vec::new() })
+        }
+        None => Command::Secure { authority, admin: hash },
+    };
+    change(node, command).await?;
+    take_over(node)?;
+    // The file works as soon as it exists. After a crash before it, the next start adds another admin.
+    let (written, to) = (file.clone(), path.clone());
+    runtime::blocking(move || written.write(&to)).await?;
+    node.peers.security().trust(|trust| trust.owes_admin = false);
+    save(node).await?;
+    audit::act(format_args!("wrote the credential of {} to {}", file.name, path.display()));
+    if let Some(on_formed) = on_formed.filter(|_| present.is_none()) {
+        let mut lines = Vec::new();
+        for _ in 0..INVITED {
+            let line =
+                JoinLine::new(&node.peers.own().cluster_id, &file.ca, file.endpoints.clone())?;
+            change(
+                node,
+                Command::Invite { hash: line.secret.hash(), ttl_ms: INVITATION_TTL_MS_MAX },
+            )
+            .await?;
+            lines.push(line);
+        }
+        on_formed(&path, &lines);
+    }
+    Ok(())
+}
+
+/// Repeats a command until it has an outcome.
+async fn change(node: &Arc<Node>, command: Command) -> Result<(), String> {
+    loop {
+        match Calls(Arc::clone(node)).change_trust(&MetadataMap::new(), command.clone()).await {
+            Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
+                runtime::sleep(RETRY_PAUSE).await
+            }
+            outcome => return outcome.map(drop).map_err(|status| status.message().to_owned()),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Compares a directory that has a cluster with the nodes that `--join` names, as far as they answer.
+
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, Stream, StreamExt as _};
+use holdfast_proto::v1::cluster_client::ClusterClient;
+use holdfast_proto::{succeeds, v1};
+use tonic_types::StatusExt as _;
+
+use super::ServeError;
+use super::error::MOUNTED;
+use crate::raft::network::{Dialer, Expected};
+use crate::runtime;
+
+/// How long a connected node may take to name its cluster: three times the longest round trip. Nodes that start
+/// together wait this long for each other.
+const STATUS_MAX: Duration = Duration::from_secs(1);
+/// The same before a cluster begins. That happens once, and a missed answer leads to two clusters.
+const FIRST_STATUS_MAX: Duration = Duration::from_secs(3);
+
+/// What a node tells a caller in plain text.
+enum Found {
+    Cluster(String),
+    Secured,
+}
+
+/// Refuses a directory of another cluster than that of the endpoints.
+pub(super) async fn check_same(
+    plain: &Dialer,
+    own: &str,
+    endpoints: &[&str],
+) -> Result<(), ServeError> {
+    let mut answers = ask(plain, endpoints, STATUS_MAX);
+    while let Some((endpoint, found)) = answers.next().await {
+        // The node's own cluster may have been secured while it was away.
+        let Some(Found::Cluster(other)) = found else { continue };
+        if succeeds(&other, own) {
+            return Err(ServeError::replaced(&other));
+        }
+        // A node of the replaced cluster stops when it meets this one.
+        if other != own && !succeeds(own, &other) {
+            return Err(ServeError::new(
+                "foreign-cluster",
+                format!(
+                    "this directory belongs to cluster {own}, but {endpoint} belongs to {other}"
+                ),
+                "a node cannot move to another cluster",
+                "stop that node if it is left from before a restore; else use the directory with its \
+                 own cluster, or join with an empty --data-dir",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to begin a cluster while an endpoint has one. A cluster that has not begun has no other members.
+pub(super) async fn check_none(
+    plain: &Dialer,
+    own: &str,
+    endpoints: &[&str],
+) -> Result<(), ServeError> {
+    let mut answers = ask(plain, endpoints, FIRST_STATUS_MAX);
+    while let Some((endpoint, found)) = answers.next().await {
+        let other = match found {
+            Some(Found::Cluster(id)) => format!("cluster {id}"),
+            Some(Found::Secured) => "a secured cluster".to_owned(),
+            None => continue,
+        };
+        return Err(ServeError::new(
+            "foreign-cluster",
+            format!(
+                "refused to begin the new cluster {own}: {endpoint} already belongs to {other}"
+            ),
+            "holdfast form was run in this directory, so this node would be a second cluster",
+            format!(
+                "{MOUNTED} If its data is lost, run holdfast members replace, and join with an empty \
+                 --data-dir. For a second cluster, start without --join"
+            ),
+        ));
+    }
+    Ok(())
+}
+
+fn ask<'a>(
+    plain: &'a Dialer,
+    endpoints: &[&'a str],
+    patience: Duration,
+) -> impl Stream<Item = (&'a str, Option<Found>)> + Unpin {
+    let answers = FuturesUnordered::new();
+    for &endpoint in endpoints {
+        answers.push(async move { (endpoint, look(plain, endpoint, patience).await) });
+    }
+    answers
+}
+
+async fn look(plain: &Dialer, endpoint: &str, patience: Duration) -> Option<Found> {
+    let channel = plain.client(endpoint, Expected::Certified(None)).await.ok()?;
+    let mut client = ClusterClient::new(channel);
+    match runtime::until(runtime::now() + patience, client.status(v1::StatusRequest {})).await? {
+        Ok(answer) => Some(Found::Cluster(answer.into_inner().header?.cluster_id)),
+        Err(status) => {
+            (status.get_details_error_info()?.reason == "TLS_REQUIRED").then_some(Found::Secured)
+        }
+    }
+}

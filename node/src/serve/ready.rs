@@ -1,0 +1,46 @@
+//! Tells a service manager that the node has started (sd_notify(3)).
+//!
+//! The node says so when it has accepted its directory, or waits for a cluster to join. It does not wait for a
+//! quorum, because the other machines may be down for longer than a start may take.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::runtime;
+
+/// A start that takes longer counts as done, because systemd kills it after 90 s.
+const START_MAX: Duration = Duration::from_secs(60);
+
+/// The message, which is sent at most once. Dropping it sends nothing.
+pub(super) struct Ready {
+    due: Arc<Notify>,
+    sending: runtime::JoinHandle<()>,
+}
+
+impl Ready {
+    pub(super) fn new() -> Ready {
+        let (due, deadline) = (Arc::new(Notify::new()), runtime::now() + START_MAX);
+        let told = Arc::clone(&due);
+        let sending = runtime::spawn(async move {
+            runtime::until(deadline, told.notified()).await;
+            if let Err(error) = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]) {
+                tracing::warn!(
+                    "cannot tell the service manager that the node has started: {error}"
+                );
+            }
+        });
+        Ready { due, sending }
+    }
+
+    pub(super) fn tell(&self) {
+        self.due.notify_one();
+    }
+}
+
+impl Drop for Ready {
+    fn drop(&mut self) {
+        self.sending.abort();
+    }
+}
