@@ -48,11 +48,11 @@ impl Connection {
     /// A client of these endpoints.
     pub(crate) fn to(endpoints: Vec<String>, namespace: &str, timeout: Duration) -> Self {
         let client = crate::credential::client(ClientConfig {
-            namespace: namespace.to_owned(),
             call_timeout: timeout,
             session_idle: SESSION_IDLE.max(timeout * 2),
             ..ClientConfig::new(endpoints.iter().cloned())
         });
+        let client = client.with_namespace(crate::credential::namespace(namespace));
         Self { client, endpoints, output: None }
     }
 

@@ -26,6 +26,14 @@ pub(crate) fn chosen() -> Option<&'static Credential> {
     CHOSEN.get()
 }
 
+/// The namespace that was named; if that is empty, the only one of the credential, or else `default`.
+pub(crate) fn namespace(named: &str) -> &str {
+    match named {
+        "" => chosen().and_then(|chosen| chosen.file().namespace.as_deref()).unwrap_or("default"),
+        named => named,
+    }
+}
+
 pub(crate) fn client(config: ClientConfig) -> Client {
     Client::connect_with(config, chosen().cloned())
 }

@@ -68,7 +68,9 @@ impl Client {
     /// ```
     #[must_use]
     pub fn connect_with(config: ClientConfig, credential: Option<Credential>) -> Client {
-        let namespace = Arc::from(config.namespace.as_str());
+        let is_unnamed = matches!(config.namespace.as_str(), "" | "default");
+        let own = credential.as_ref().and_then(|credential| credential.file().namespace.as_deref());
+        let namespace = Arc::from(own.filter(|_| is_unnamed).unwrap_or(&config.namespace));
         let call_timeout = config.call_timeout;
         let sessions = Sessions::new(config.session_idle);
         let pool = Arc::new(Pool::new(Arc::new(config), credential));
@@ -82,9 +84,13 @@ impl Client {
         Client { call_timeout, ..self.clone() }
     }
 
-    /// Returns the same client for another namespace; empty means `default`.
+    /// Returns the same client for another namespace. Empty means the only namespace of its credential, or
+    /// else `default`.
     #[must_use]
     pub fn with_namespace(&self, namespace: &str) -> Client {
+        let credential = namespace.is_empty().then(|| self.shared.pool.credential()).flatten();
+        let own = credential.as_ref().and_then(|credential| credential.file().namespace.as_deref());
+        let namespace = own.unwrap_or(namespace);
         Client { namespace: Arc::from(namespace), ..self.clone() }
     }
 
@@ -109,7 +115,7 @@ impl Client {
         self.call_timeout
     }
 
-    /// The namespace of this client's calls, as configured.
+    /// The namespace of this client's calls, as configured or as its credential says.
     #[must_use]
     pub fn namespace(&self) -> &str {
         &self.namespace

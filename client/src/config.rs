@@ -13,7 +13,8 @@ pub struct ClientConfig {
     /// Initial nodes, as `host:port`. One reachable node is enough: the client learns the others and the
     /// leader from the answers.
     pub endpoints: Vec<String>,
-    /// Namespace of every call, 1 to 1024 bytes; empty means `default`.
+    /// Namespace of every call, 1 to 1024 bytes; empty means `default`. With a credential for one other
+    /// namespace, both mean that namespace.
     pub namespace: String,
     /// Time-out of a call, including retries, elections and queueing. For writes it is limited to half of
     /// the session's idle time, so that the session outlives the write.

@@ -65,6 +65,26 @@ impl Trust {
             .map(drop)
     }
 
+    /// Gives a credential a further token, which shares its sessions and leases.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CREDENTIAL`, `MEMBER_AWAY` or `UPGRADE_PENDING`.
+    pub async fn rotate(&self, name: &str, token: &Token) -> Result<(), Error> {
+        let (name, token_hash) = (name.to_owned(), token.hash().to_vec());
+        self.client.administer(proto::RotateCredentialRequest { name, token_hash }).await.map(drop)
+    }
+
+    /// Retires all tokens of a credential but the newest, and closes their connections.
+    ///
+    /// # Errors
+    /// As [`Trust::rotate`]; refused as `BAD_REQUEST` if this client uses one of those tokens.
+    pub async fn finish_rotation(&self, name: &str) -> Result<(), Error> {
+        self.client
+            .administer(proto::FinishRotationRequest { name: name.to_owned() })
+            .await
+            .map(drop)
+    }
+
     /// Lets one node join with this line, for at most an hour.
     ///
     /// # Errors
@@ -116,6 +136,10 @@ numbered! {
     AddCredentialResponse {}
     RemoveCredentialRequest {}
     RemoveCredentialResponse {}
+    RotateCredentialRequest {}
+    RotateCredentialResponse {}
+    FinishRotationRequest {}
+    FinishRotationResponse {}
     InviteRequest {}
     InviteResponse {}
     RevokeInvitationRequest {}

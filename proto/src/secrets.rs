@@ -97,6 +97,9 @@ pub struct CredentialFile {
     pub name: String,
     /// The client endpoints of the members when the file was written.
     pub endpoints: Vec<String>,
+    /// The namespace of clients that name none. Set for a credential that has only one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
     /// The cluster's CA, as PEM.
     pub ca: String,
     /// The secret.
@@ -107,7 +110,7 @@ impl CredentialFile {
     /// A credential with a new token, which no cluster knows yet.
     pub fn new(name: &str, endpoints: Vec<String>, ca: &str) -> CredentialFile {
         let (schema, name, ca) = (SCHEMA.to_owned(), name.to_owned(), ca.to_owned());
-        CredentialFile { schema, name, endpoints, ca, token: Token::random() }
+        CredentialFile { schema, name, endpoints, namespace: None, ca, token: Token::random() }
     }
 
     /// Reads and checks a file. The error names it.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
 from holdfast import lease, locks, watch
 from holdfast._engine.context import Context
-from holdfast._engine.credential import hide_tokens, path_of
+from holdfast._engine.credential import hide_tokens, namespace_of, path_of
 from holdfast._engine.engine import Engine
 
 if TYPE_CHECKING:
@@ -148,7 +148,7 @@ class ClientFacade:
         credential: the path of the credential file for a secured cluster, which is read for each
             new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
-            ``default``.
+            the only one of the credential file as it is now, else ``default``.
         deadline: the time-out of a call in seconds, including retries, elections and queueing.
         session_idle: how long the cluster keeps the unused session, in seconds.
 
@@ -166,8 +166,8 @@ class ClientFacade:
         deadline: float = 10.0,
         session_idle: float = 600.0,
     ) -> None:
-        self.namespace = namespace or os.environ.get("HOLDFAST_NAMESPACE") or "default"
         path = path_of(credential)
+        self.namespace = namespace or os.environ.get("HOLDFAST_NAMESPACE") or namespace_of(path)
         initial = endpoints_of(endpoints, DEFAULT_ENDPOINT if path is None else "")
         self.engine = Engine(initial, deadline=deadline, session_idle=session_idle, credential=path)
         self.context = Context(self.engine, self.namespace)

@@ -304,7 +304,7 @@ class Client(ClientFacade):
         credential: the path of the credential file for a secured cluster, which is read for each
             new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
-            ``default``.
+            the only one of the credential file as it is now, else ``default``.
         deadline: the time-out of a call in seconds, including retries, elections and queueing.
         session_idle: how long the cluster keeps the unused session, in seconds.
     """

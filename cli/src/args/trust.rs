@@ -39,6 +39,17 @@ pub(crate) enum ClientsVerb {
     /// List the credentials
     #[command(visible_alias = "ls")]
     List,
+    /// Give a credential a new file; the old one works until --finish, and running programs keep their leases
+    Rotate {
+        /// Its name
+        name: String,
+        /// The file to write, which must not exist [default: NAME.new.credential]
+        #[arg(long)]
+        file: Option<PathBuf>,
+        /// End all files of the credential but the newest
+        #[arg(long, conflicts_with = "file")]
+        finish: bool,
+    },
     /// Remove a credential and close its connections
     #[command(visible_aliases = ["rm", "del", "delete"])]
     Remove {

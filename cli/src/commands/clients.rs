@@ -29,21 +29,62 @@ pub(crate) async fn run(args: &ClientsArgs, output: Output) -> Outcome<Exit> {
                 || json!({ "schema": "holdfast.clients.remove/v1", "name": name }),
             );
         }
-        Some(ClientsVerb::List) | None => {
-            let mut all = connection.call(trust.list()).await?.credentials;
-            all.sort_by(|one, other| one.name.cmp(&other.name));
-            let mut rows = table(&["NAME", "ROLE", "NAMESPACES"]);
-            for credential in &all {
-                rows.add_row([
-                    &credential.name,
-                    role(credential),
-                    &credential.namespaces.join(","),
-                ]);
-            }
-            output.list("holdfast.clients/v1", "clients", &rows, all.iter().map(row).collect());
+        Some(ClientsVerb::Rotate { name, finish: true, .. }) => {
+            connection.call(trust.finish_rotation(name)).await?;
+            output.answer(
+                &format!("only the newest file of {name} works now"),
+                || json!({ "schema": "holdfast.clients.rotate.finish/v1", "name": name }),
+            );
         }
+        Some(ClientsVerb::Rotate { name, file, .. }) => {
+            let path = file.clone().unwrap_or_else(|| file_name(&format!("{name}.new")));
+            rotate(&connection, name, &path, output).await?;
+        }
+        Some(ClientsVerb::List) | None => list(&connection, output).await?,
     }
     Ok(Exit::Done)
+}
+
+async fn list(connection: &Connection, output: Output) -> Outcome<()> {
+    let v1::ListTrustResponse { mut credentials, rotating, .. } =
+        connection.call(connection.client.trust().list()).await?;
+    credentials.sort_by(|one, other| one.name.cmp(&other.name));
+    let (mut rows, mut json) = (table(&["NAME", "ROLE", "NAMESPACES"]), Vec::new());
+    for credential in &credentials {
+        rows.add_row([&credential.name, role(credential), &credential.namespaces.join(",")]);
+        let mut row = row(credential);
+        row["rotating"] = json!(rotating.contains(&credential.name));
+        json.push(row);
+    }
+    output.list("holdfast.clients/v1", "clients", &rows, json);
+    for name in rotating {
+        output.note(&format!(
+            "The old file of {name} still works: holdfast clients rotate {name} --finish"
+        ));
+    }
+    Ok(())
+}
+
+async fn rotate(connection: &Connection, name: &str, path: &Path, output: Output) -> Outcome<()> {
+    let trust = connection.client.trust();
+    let (ca, all) = (&own()?.ca, connection.call(trust.list()).await?.credentials);
+    let credential = all.iter().find(|credential| credential.name == name).ok_or_else(|| {
+        Failure::new(Code::Absent, "the cluster has no credential of this name")
+            .help("list them: holdfast clients list")
+    })?;
+    let file = file_of(credential, endpoints(connection).await?, ca);
+    write_new(&file, path)?;
+    let rotated = connection.call(trust.rotate(name, &file.token)).await;
+    rotated.map_err(|failure| take_back(failure, &[path]))?;
+    let text = format!(
+        "Wrote {}. The old file of {name} works as well. Replace it wherever it is used.\n\n  \
+         Then    holdfast clients rotate {name} --finish",
+        quoted(path)
+    );
+    output.answer(&text, || {
+        json!({ "schema": "holdfast.clients.rotate/v1", "name": name, "file": path.to_string_lossy() })
+    });
+    Ok(())
 }
 
 async fn add(
@@ -53,7 +94,7 @@ async fn add(
     output: Output,
 ) -> Outcome<()> {
     let credential = credential_of(new, namespaces)?;
-    let file = CredentialFile::new(&new.name, endpoints(connection).await?, &own()?.ca);
+    let file = file_of(&credential, endpoints(connection).await?, &own()?.ca);
     let path = new.file.clone().unwrap_or_else(|| file_name(&new.name));
     write_new(&file, &path)?;
     let added =
@@ -77,6 +118,7 @@ async fn add(
 }
 
 fn credential_of(new: &NewClient, namespaces: &str) -> Outcome<v1::Credential> {
+    let namespaces = if namespaces.is_empty() { "default" } else { namespaces };
     let listed = || namespaces.split(',').map(|name| name.trim().to_owned()).collect();
     let (role, namespaces) = match new.role {
         RoleName::Client if new.read_only => (CredentialRole::ReadOnly, listed()),
@@ -92,6 +134,19 @@ fn credential_of(new: &NewClient, namespaces: &str) -> Outcome<v1::Credential> {
         RoleName::Monitor => (CredentialRole::Monitor, Vec::new()),
     };
     Ok(v1::Credential { name: new.name.clone(), role: role.into(), namespaces })
+}
+
+/// The file of a credential, with a new token.
+pub(super) fn file_of(
+    credential: &v1::Credential,
+    endpoints: Vec<String>,
+    ca: &str,
+) -> CredentialFile {
+    let mut file = CredentialFile::new(&credential.name, endpoints, ca);
+    if let [only] = &credential.namespaces[..] {
+        file.namespace = Some(only.clone());
+    }
+    file
 }
 
 /// The credential of this command. A cluster that has answered without one is not secured.

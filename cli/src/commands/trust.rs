@@ -10,9 +10,10 @@ use std::time::Duration;
 use holdfast_client::{Client, ClientConfig, Credential, Error};
 use holdfast_node::new_authority;
 use holdfast_proto::secrets::CredentialFile;
+use holdfast_proto::v1;
 use serde_json::json;
 
-use super::clients::{self, file_name, take_back, write_new};
+use super::clients::{self, file_name, file_of, take_back, write_new};
 use super::form::quoted;
 use crate::args::{TrustArgs, TrustVerb};
 use crate::codes::{Code, Exit};
@@ -56,8 +57,7 @@ pub(crate) async fn run(args: &TrustArgs, output: Output) -> Outcome<Exit> {
             let all = connection.call(connection.client.trust().list()).await?.credentials;
             let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
             made.map_err(|error| Failure::file("create", dir, &error))?;
-            let files: Vec<_> =
-                all.iter().map(|it| (it.name.as_str(), dir.join(file_name(&it.name)))).collect();
+            let files: Vec<_> = all.iter().map(|it| (it, dir.join(file_name(&it.name)))).collect();
             change.renew(&connection.client, &files).await?;
             let text = format!(
                 "Renewed. Replace each client's credential file with its new one from {}.",
@@ -93,17 +93,18 @@ impl Change {
         })?;
         // The key of that CA has travelled in plain text.
         let next = path.with_added_extension("new");
-        self.renew(&admin, &[(FIRST_ADMIN, next.clone())]).await.map_err(|failure| {
+        let credential = v1::Credential { name: FIRST_ADMIN.to_owned(), ..Default::default() };
+        self.renew(&admin, &[(&credential, next.clone())]).await.map_err(|failure| {
             let (first, second) = (quoted(path), quoted(&next));
             failure.help(format!("the cluster is secured; run holdfast trust renew with {first}, or else with {second}"))
         })?;
         std::fs::rename(&next, path).map_err(|error| Failure::file("rename", &next, &error))
     }
 
-    async fn renew(&self, client: &Client, names: &[(&str, PathBuf)]) -> Outcome<()> {
+    async fn renew(&self, client: &Client, all: &[(&v1::Credential, PathBuf)]) -> Outcome<()> {
         let (authority, mut files, mut paths) = (new_authority(), Vec::new(), Vec::new());
-        for (name, path) in names {
-            let file = CredentialFile::new(name, self.members.clone(), &authority.certificate);
+        for (credential, path) in all {
+            let file = file_of(credential, self.members.clone(), &authority.certificate);
             write_new(&file, path).map_err(|failure| take_back(failure, &paths))?;
             files.push(file);
             paths.push(path);

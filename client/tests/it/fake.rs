@@ -678,6 +678,7 @@ service! { v1::cluster_server::Cluster {
     keep_session(KeepSessionRequest) -> KeepSessionResponse;
     close_session(CloseSessionRequest) -> CloseSessionResponse;
     status(StatusRequest) -> StatusResponse;
+    get_health(GetHealthRequest) -> GetHealthResponse;
     list_members(ListMembersRequest) -> ListMembersResponse;
     join(JoinRequest) -> JoinResponse;
     remove_member(RemoveMemberRequest) -> RemoveMemberResponse;

@@ -3,6 +3,7 @@
 mod joining;
 mod life;
 mod roles;
+mod rotation;
 mod strangers;
 mod wire;
 

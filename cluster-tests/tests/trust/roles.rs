@@ -12,7 +12,7 @@ use tonic::Code;
 use super::wire::Wire;
 use super::{add, audited, refused, secured, text};
 
-const OF_ALL: &str = "Status ListMembers GetLastBackup GetSecurity Exchange";
+const OF_ALL: &str = "Status GetHealth ListMembers GetLastBackup GetSecurity Exchange";
 const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
 /// An empty `Commit` writes nothing.
 const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaster ListMasters GetChangeSource \

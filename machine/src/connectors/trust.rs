@@ -265,6 +265,11 @@ pub fn credential(state: &State, hash: &SecretHash) -> Result<Option<Credential>
     Ok(CREDENTIALS.get(state.view(), id_of(hash))?.filter(|row| row.hash == *hash))
 }
 
+/// The credential with this id.
+pub fn credential_by_id(state: &State, id: u64) -> Result<Option<Credential>, Fault> {
+    CREDENTIALS.get(state.view(), id)
+}
+
 /// Whether the credential with this id still exists.
 pub fn has_credential(state: &State, id: u64) -> bool {
     CREDENTIALS.contains(state.view(), id)

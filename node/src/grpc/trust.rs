@@ -7,10 +7,12 @@ use holdfast_proto::v1::trust_client::TrustClient;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
-use super::access::caller::Caller;
+use super::access::caller::{self, Caller};
 use super::cluster::forwarded;
 use super::{Answered, Calls, foreign, header};
+use crate::runtime;
 use crate::security::certificates;
+use crate::security::tokens::{self, Tokens};
 use crate::store::Network;
 
 const ROLES: [(Role, v1::CredentialRole); 4] = [
@@ -51,13 +53,12 @@ impl v1::trust_server::Trust for Calls {
             used: row.used_by.is_some(),
             revoked: row.is_revoked,
         };
+        let tokens = self.checked(Tokens::of(&state))?;
+        let rotating = tokens.credentials.iter().filter(|it| tokens.valid(it).len() > 1);
         Ok(Response::new(v1::ListTrustResponse {
             header: Some(self.0.header_of(&state)),
-            credentials: self
-                .checked(trust::credentials(&state))?
-                .into_iter()
-                .map(credential)
-                .collect(),
+            rotating: rotating.map(|it| it.name.clone()).collect(),
+            credentials: tokens.credentials.into_iter().map(credential).collect(),
             invitations: self
                 .checked(trust::invitations(&state))?
                 .into_iter()
@@ -75,12 +76,18 @@ impl v1::trust_server::Trust for Calls {
         let role = ROLES.iter().find(|(_, theirs)| i32::from(*theirs) == role);
         let role =
             role.ok_or_else(|| self.0.bad_request("credential.role is missing".to_owned()))?.0;
+        if tokens::is_reserved(&name) {
+            return Err(self
+                .0
+                .bad_request(format!("the name {name} is reserved; choose another one")));
+        }
         let command = Command::Add(Credential {
             name,
             hash: self.hash(&request.token_hash)?,
             role,
             namespaces,
         });
+        self.change_all(&metadata, self.tokens(&metadata).await?.tidy()).await?;
         let header = Some(self.change_trust(&metadata, command).await?);
         Ok(Response::new(v1::AddCredentialResponse { header }))
     }
@@ -90,14 +97,41 @@ impl v1::trust_server::Trust for Calls {
         request: Request<v1::RemoveCredentialRequest>,
     ) -> Result<Response<v1::RemoveCredentialResponse>, Status> {
         let (metadata, request) = self.of_admin(request)?;
-        let present = self.checked(trust::credentials(&self.read(&metadata, None).await?))?;
-        if !present.iter().any(|credential| credential.name == request.name) {
-            let message = "the cluster has no credential of this name".to_owned();
-            return Err(self.0.rejected(Code::NotFound, "UNKNOWN_CREDENTIAL", message));
-        }
+        self.named(&self.tokens(&metadata).await?, &request.name)?;
         let command = Command::Remove { name: request.name };
         let header = Some(self.change_trust(&metadata, command).await?);
         Ok(Response::new(v1::RemoveCredentialResponse { header }))
+    }
+
+    async fn rotate_credential(
+        &self,
+        request: Request<v1::RotateCredentialRequest>,
+    ) -> Result<Response<v1::RotateCredentialResponse>, Status> {
+        let (metadata, request) = self.of_admin(request)?;
+        let (hash, tokens) = (self.hash(&request.token_hash)?, self.tokens(&metadata).await?);
+        let commands =
+            [tokens.tidy(), tokens.add(self.named(&tokens, &request.name)?, hash)].concat();
+        self.check_all_rotate(&metadata).await?;
+        let header = Some(self.change_all(&metadata, commands).await?);
+        Ok(Response::new(v1::RotateCredentialResponse { header }))
+    }
+
+    async fn finish_rotation(
+        &self,
+        request: Request<v1::FinishRotationRequest>,
+    ) -> Result<Response<v1::FinishRotationResponse>, Status> {
+        let (metadata, request) = self.of_admin(request)?;
+        let tokens = self.tokens(&metadata).await?;
+        let credential = self.named(&tokens, &request.name)?;
+        let (valid, own) = (tokens.valid(credential), caller::secret(metadata.as_ref()));
+        if valid.iter().rev().skip(1).any(|old| Some(*old) == own) {
+            let message =
+                "this call would retire its own token; make it with the new credential file";
+            return Err(self.0.bad_request(message.to_owned()));
+        }
+        self.check_all_rotate(&metadata).await?;
+        let header = Some(self.change_all(&metadata, tokens.retire(credential)).await?);
+        Ok(Response::new(v1::FinishRotationResponse { header }))
     }
 
     async fn invite(
@@ -150,7 +184,8 @@ impl v1::trust_server::Trust for Calls {
         let (metadata, request) = self.of_admin(request)?;
         let hashes =
             request.token_hashes.into_iter().map(|(name, hash)| Ok((name, self.hash(&hash)?)));
-        let hashes = hashes.collect::<Result<_, Status>>()?;
+        let tokens = self.tokens(&metadata).await?;
+        let hashes = hashes.chain(tokens.void_hashes().map(Ok)).collect::<Result<_, Status>>()?;
         let command = Command::Renew { authority: self.authority(request.authority)?, hashes };
         let header = Some(self.change_trust(&metadata, command).await?);
         Ok(Response::new(v1::RenewTrustResponse { header }))
@@ -170,6 +205,49 @@ impl Calls {
         let Answered { reply, header } = self.carry_out(metadata, request).await?;
         let Reply::Trust(reply) = reply else { return Err(foreign(&reply)) };
         reply.map(|()| header).map_err(|denial| self.0.denied(&denial))
+    }
+
+    /// Carries out commands one by one, and stops at the first that fails.
+    async fn change_all(
+        &self,
+        metadata: &MetadataMap,
+        commands: Vec<Command>,
+    ) -> Result<v1::ResponseHeader, Status> {
+        let mut header = self.0.header_of(&self.0.applied.state());
+        for command in commands {
+            header = self.change_trust(metadata, command).await?;
+        }
+        Ok(header)
+    }
+
+    async fn tokens(&self, metadata: &MetadataMap) -> Result<Tokens, Status> {
+        self.checked(Tokens::of(&self.read(metadata, None).await?))
+    }
+
+    fn named<'a>(&self, tokens: &'a Tokens, name: &str) -> Result<&'a Credential, Status> {
+        tokens.credentials.iter().find(|credential| credential.name == name).ok_or_else(|| {
+            let message = "the cluster has no credential of this name".to_owned();
+            self.0.rejected(Code::NotFound, "UNKNOWN_CREDENTIAL", message)
+        })
+    }
+
+    /// Refuses a rotation unless every member is known to honour it. A release that does not report would take a
+    /// later token for a monitor's, and accept a retired one.
+    async fn check_all_rotate(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        let (peers, deadline) = (&self.0.peers, header::deadline(metadata));
+        for id in peers.roster().members().into_keys().filter(|id| *id != peers.own().node_id) {
+            match runtime::until(deadline, peers.report(id)).await {
+                Some(Ok((reports, _))) if reports.own.is_some() => {}
+                Some(Ok(_)) => return Err(self.0.upgrade_pending()),
+                Some(Err(_)) | None => {
+                    let message = format!(
+                        "n{id} does not answer; start or remove it, because every member must know of rotations"
+                    );
+                    return Err(self.0.rejected(Code::FailedPrecondition, "MEMBER_AWAY", message));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Refuses a call that passed only because this node was not secured: its cluster may be by now.

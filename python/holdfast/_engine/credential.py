@@ -39,6 +39,8 @@ class Credential:
     ca: str = field(repr=False)
     """The certificate of the cluster's CA, as PEM."""
     token: str = field(repr=False)
+    namespace: str | None = None
+    """Its only namespace; None if it has several, or the file does not say."""
 
     @classmethod
     def read(cls, path: str) -> Credential:
@@ -64,7 +66,10 @@ class Credential:
             raise unusable(path, "its ca is not a certificate")
         if not isinstance(token, str) or not _TOKEN.fullmatch(token):
             raise unusable(path, "its token is malformed")
-        return cls(path, tuple(map(hide_tokens, endpoints)), ca, token)
+        namespace = members.get("namespace")
+        if not isinstance(namespace, (str, type(None))):
+            raise unusable(path, "its namespace is not a name")
+        return cls(path, tuple(map(hide_tokens, endpoints)), ca, token, namespace)
 
 
 def path_of(given: str | os.PathLike[str] | None, directory: str = "") -> str | None:
@@ -76,6 +81,17 @@ def path_of(given: str | os.PathLike[str] | None, directory: str = "") -> str | 
     if is_secret(path):
         return _HIDDEN
     return os.path.abspath(os.path.join(directory, os.path.expanduser(path))) if path else None
+
+
+def namespace_of(path: str | None) -> str:
+    """The namespace of a client that names none: the only one of its credential, else ``default``.
+
+    Reads the file. If that cannot be used, the first call says why.
+    """
+    with contextlib.suppress(AccessDenied):
+        if path is not None:
+            return Credential.read(path).namespace or "default"
+    return "default"
 
 
 def is_secret(path: str) -> bool:

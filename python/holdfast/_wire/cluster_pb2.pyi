@@ -1,4 +1,5 @@
 from holdfast._wire import common_pb2 as _common_pb2
+from holdfast._wire import health_pb2 as _health_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -111,6 +112,18 @@ class StatusResponse(_message.Message):
     process_syncs: int
     watches: int
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., role: _Optional[_Union[Role, str]] = ..., ready: bool = ..., last_log_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., purged_index: _Optional[int] = ..., clock_ms: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping[str, _Any]]]] = ..., alarms: _Optional[_Iterable[str]] = ..., changesources: _Optional[int] = ..., changesources_owned: _Optional[int] = ..., masters_alive: _Optional[int] = ..., version: _Optional[str] = ..., state_digest: _Optional[bytes] = ..., leader_since_unix_ms: _Optional[int] = ..., log_syncs: _Optional[int] = ..., log_entries: _Optional[int] = ..., requests_proposed: _Optional[int] = ..., snapshots_sent: _Optional[int] = ..., snapshots_installed: _Optional[int] = ..., process_syncs: _Optional[int] = ..., watches: _Optional[int] = ...) -> None: ...
+
+class GetHealthRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetHealthResponse(_message.Message):
+    __slots__ = ("header", "health")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    HEALTH_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    health: _health_pb2.ClusterHealth
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., health: _Optional[_Union[_health_pb2.ClusterHealth, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("node_id", "client_endpoint", "peer_endpoint", "voter", "leader", "matched_index", "silent_ms")

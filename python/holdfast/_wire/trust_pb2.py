@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from holdfast._wire import common_pb2 as holdfast_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17holdfast/v1/trust.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"Y\n\nCredential\x12\x0c\n\x04name\x18\x01 \x01(\t\x12)\n\x04role\x18\x02 \x01(\x0e\x32\x1b.holdfast.v1.CredentialRole\x12\x12\n\nnamespaces\x18\x03 \x03(\t\"P\n\nInvitation\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x17\n\x0f\x65xpires_unix_ms\x18\x02 \x01(\x04\x12\x0c\n\x04used\x18\x03 \x01(\x08\x12\x0f\n\x07revoked\x18\x04 \x01(\x08\"-\n\tAuthority\x12\x13\n\x0b\x63\x65rtificate\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\"\x14\n\x12GetSecurityRequest\"k\n\x13GetSecurityResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\'\n\x08security\x18\x02 \x01(\x0e\x32\x15.holdfast.v1.Security\"\x12\n\x10ListTrustRequest\"\x9c\x01\n\x11ListTrustResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12,\n\x0b\x63redentials\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.Credential\x12,\n\x0binvitations\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.Invitation\"W\n\x14\x41\x64\x64\x43redentialRequest\x12+\n\ncredential\x18\x01 \x01(\x0b\x32\x17.holdfast.v1.Credential\x12\x12\n\ntoken_hash\x18\x02 \x01(\x0c\"D\n\x15\x41\x64\x64\x43redentialResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"\'\n\x17RemoveCredentialRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"G\n\x18RemoveCredentialResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"4\n\rInviteRequest\x12\x13\n\x0bsecret_hash\x18\x01 \x01(\x0c\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x04\"=\n\x0eInviteResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"%\n\x17RevokeInvitationRequest\x12\n\n\x02id\x18\x01 \x01(\x04\"G\n\x18RevokeInvitationResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"N\n\rSecureRequest\x12)\n\tauthority\x18\x01 \x01(\x0b\x32\x16.holdfast.v1.Authority\x12\x12\n\ntoken_hash\x18\x02 \x01(\x0c\"=\n\x0eSecureResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"\xb9\x01\n\x11RenewTrustRequest\x12)\n\tauthority\x18\x01 \x01(\x0b\x32\x16.holdfast.v1.Authority\x12\x45\n\x0ctoken_hashes\x18\x02 \x03(\x0b\x32/.holdfast.v1.RenewTrustRequest.TokenHashesEntry\x1a\x32\n\x10TokenHashesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"A\n\x12RenewTrustResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader*h\n\x08Security\x12\x18\n\x14SECURITY_UNSPECIFIED\x10\x00\x12\x14\n\x10SECURITY_SECURED\x10\x01\x12\x15\n\x11SECURITY_LOOPBACK\x10\x02\x12\x15\n\x11SECURITY_INSECURE\x10\x03*\xa4\x01\n\x0e\x43redentialRole\x12\x1f\n\x1b\x43REDENTIAL_ROLE_UNSPECIFIED\x10\x00\x12\x19\n\x15\x43REDENTIAL_ROLE_ADMIN\x10\x01\x12\x1a\n\x16\x43REDENTIAL_ROLE_CLIENT\x10\x02\x12\x1d\n\x19\x43REDENTIAL_ROLE_READ_ONLY\x10\x03\x12\x1b\n\x17\x43REDENTIAL_ROLE_MONITOR\x10\x04\x32\x94\x05\n\x05Trust\x12P\n\x0bGetSecurity\x12\x1f.holdfast.v1.GetSecurityRequest\x1a .holdfast.v1.GetSecurityResponse\x12J\n\tListTrust\x12\x1d.holdfast.v1.ListTrustRequest\x1a\x1e.holdfast.v1.ListTrustResponse\x12V\n\rAddCredential\x12!.holdfast.v1.AddCredentialRequest\x1a\".holdfast.v1.AddCredentialResponse\x12_\n\x10RemoveCredential\x12$.holdfast.v1.RemoveCredentialRequest\x1a%.holdfast.v1.RemoveCredentialResponse\x12\x41\n\x06Invite\x12\x1a.holdfast.v1.InviteRequest\x1a\x1b.holdfast.v1.InviteResponse\x12_\n\x10RevokeInvitation\x12$.holdfast.v1.RevokeInvitationRequest\x1a%.holdfast.v1.RevokeInvitationResponse\x12\x41\n\x06Secure\x12\x1a.holdfast.v1.SecureRequest\x1a\x1b.holdfast.v1.SecureResponse\x12M\n\nRenewTrust\x12\x1e.holdfast.v1.RenewTrustRequest\x1a\x1f.holdfast.v1.RenewTrustResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17holdfast/v1/trust.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"Y\n\nCredential\x12\x0c\n\x04name\x18\x01 \x01(\t\x12)\n\x04role\x18\x02 \x01(\x0e\x32\x1b.holdfast.v1.CredentialRole\x12\x12\n\nnamespaces\x18\x03 \x03(\t\"P\n\nInvitation\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x17\n\x0f\x65xpires_unix_ms\x18\x02 \x01(\x04\x12\x0c\n\x04used\x18\x03 \x01(\x08\x12\x0f\n\x07revoked\x18\x04 \x01(\x08\"-\n\tAuthority\x12\x13\n\x0b\x63\x65rtificate\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\"\x14\n\x12GetSecurityRequest\"k\n\x13GetSecurityResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\'\n\x08security\x18\x02 \x01(\x0e\x32\x15.holdfast.v1.Security\"\x12\n\x10ListTrustRequest\"\xae\x01\n\x11ListTrustResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12,\n\x0b\x63redentials\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.Credential\x12,\n\x0binvitations\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.Invitation\x12\x10\n\x08rotating\x18\x04 \x03(\t\"W\n\x14\x41\x64\x64\x43redentialRequest\x12+\n\ncredential\x18\x01 \x01(\x0b\x32\x17.holdfast.v1.Credential\x12\x12\n\ntoken_hash\x18\x02 \x01(\x0c\"D\n\x15\x41\x64\x64\x43redentialResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"\'\n\x17RemoveCredentialRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"G\n\x18RemoveCredentialResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\";\n\x17RotateCredentialRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\ntoken_hash\x18\x02 \x01(\x0c\"G\n\x18RotateCredentialResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"%\n\x15\x46inishRotationRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"E\n\x16\x46inishRotationResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"4\n\rInviteRequest\x12\x13\n\x0bsecret_hash\x18\x01 \x01(\x0c\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x04\"=\n\x0eInviteResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"%\n\x17RevokeInvitationRequest\x12\n\n\x02id\x18\x01 \x01(\x04\"G\n\x18RevokeInvitationResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"N\n\rSecureRequest\x12)\n\tauthority\x18\x01 \x01(\x0b\x32\x16.holdfast.v1.Authority\x12\x12\n\ntoken_hash\x18\x02 \x01(\x0c\"=\n\x0eSecureResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"\xb9\x01\n\x11RenewTrustRequest\x12)\n\tauthority\x18\x01 \x01(\x0b\x32\x16.holdfast.v1.Authority\x12\x45\n\x0ctoken_hashes\x18\x02 \x03(\x0b\x32/.holdfast.v1.RenewTrustRequest.TokenHashesEntry\x1a\x32\n\x10TokenHashesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"A\n\x12RenewTrustResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader*h\n\x08Security\x12\x18\n\x14SECURITY_UNSPECIFIED\x10\x00\x12\x14\n\x10SECURITY_SECURED\x10\x01\x12\x15\n\x11SECURITY_LOOPBACK\x10\x02\x12\x15\n\x11SECURITY_INSECURE\x10\x03*\xa4\x01\n\x0e\x43redentialRole\x12\x1f\n\x1b\x43REDENTIAL_ROLE_UNSPECIFIED\x10\x00\x12\x19\n\x15\x43REDENTIAL_ROLE_ADMIN\x10\x01\x12\x1a\n\x16\x43REDENTIAL_ROLE_CLIENT\x10\x02\x12\x1d\n\x19\x43REDENTIAL_ROLE_READ_ONLY\x10\x03\x12\x1b\n\x17\x43REDENTIAL_ROLE_MONITOR\x10\x04\x32\xd0\x06\n\x05Trust\x12P\n\x0bGetSecurity\x12\x1f.holdfast.v1.GetSecurityRequest\x1a .holdfast.v1.GetSecurityResponse\x12J\n\tListTrust\x12\x1d.holdfast.v1.ListTrustRequest\x1a\x1e.holdfast.v1.ListTrustResponse\x12V\n\rAddCredential\x12!.holdfast.v1.AddCredentialRequest\x1a\".holdfast.v1.AddCredentialResponse\x12_\n\x10RemoveCredential\x12$.holdfast.v1.RemoveCredentialRequest\x1a%.holdfast.v1.RemoveCredentialResponse\x12_\n\x10RotateCredential\x12$.holdfast.v1.RotateCredentialRequest\x1a%.holdfast.v1.RotateCredentialResponse\x12Y\n\x0e\x46inishRotation\x12\".holdfast.v1.FinishRotationRequest\x1a#.holdfast.v1.FinishRotationResponse\x12\x41\n\x06Invite\x12\x1a.holdfast.v1.InviteRequest\x1a\x1b.holdfast.v1.InviteResponse\x12_\n\x10RevokeInvitation\x12$.holdfast.v1.RevokeInvitationRequest\x1a%.holdfast.v1.RevokeInvitationResponse\x12\x41\n\x06Secure\x12\x1a.holdfast.v1.SecureRequest\x1a\x1b.holdfast.v1.SecureResponse\x12M\n\nRenewTrust\x12\x1e.holdfast.v1.RenewTrustRequest\x1a\x1f.holdfast.v1.RenewTrustResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,10 +34,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RENEWTRUSTREQUEST_TOKENHASHESENTRY']._loaded_options = None
   _globals['_RENEWTRUSTREQUEST_TOKENHASHESENTRY']._serialized_options = b'8\001'
-  _globals['_SECURITY']._serialized_start=1496
-  _globals['_SECURITY']._serialized_end=1600
-  _globals['_CREDENTIALROLE']._serialized_start=1603
-  _globals['_CREDENTIALROLE']._serialized_end=1767
+  _globals['_SECURITY']._serialized_start=1758
+  _globals['_SECURITY']._serialized_end=1862
+  _globals['_CREDENTIALROLE']._serialized_start=1865
+  _globals['_CREDENTIALROLE']._serialized_end=2029
   _globals['_CREDENTIAL']._serialized_start=66
   _globals['_CREDENTIAL']._serialized_end=155
   _globals['_INVITATION']._serialized_start=157
@@ -51,33 +51,41 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LISTTRUSTREQUEST']._serialized_start=417
   _globals['_LISTTRUSTREQUEST']._serialized_end=435
   _globals['_LISTTRUSTRESPONSE']._serialized_start=438
-  _globals['_LISTTRUSTRESPONSE']._serialized_end=594
-  _globals['_ADDCREDENTIALREQUEST']._serialized_start=596
-  _globals['_ADDCREDENTIALREQUEST']._serialized_end=683
-  _globals['_ADDCREDENTIALRESPONSE']._serialized_start=685
-  _globals['_ADDCREDENTIALRESPONSE']._serialized_end=753
-  _globals['_REMOVECREDENTIALREQUEST']._serialized_start=755
-  _globals['_REMOVECREDENTIALREQUEST']._serialized_end=794
-  _globals['_REMOVECREDENTIALRESPONSE']._serialized_start=796
-  _globals['_REMOVECREDENTIALRESPONSE']._serialized_end=867
-  _globals['_INVITEREQUEST']._serialized_start=869
-  _globals['_INVITEREQUEST']._serialized_end=921
-  _globals['_INVITERESPONSE']._serialized_start=923
-  _globals['_INVITERESPONSE']._serialized_end=984
-  _globals['_REVOKEINVITATIONREQUEST']._serialized_start=986
-  _globals['_REVOKEINVITATIONREQUEST']._serialized_end=1023
-  _globals['_REVOKEINVITATIONRESPONSE']._serialized_start=1025
-  _globals['_REVOKEINVITATIONRESPONSE']._serialized_end=1096
-  _globals['_SECUREREQUEST']._serialized_start=1098
-  _globals['_SECUREREQUEST']._serialized_end=1176
-  _globals['_SECURERESPONSE']._serialized_start=1178
-  _globals['_SECURERESPONSE']._serialized_end=1239
-  _globals['_RENEWTRUSTREQUEST']._serialized_start=1242
-  _globals['_RENEWTRUSTREQUEST']._serialized_end=1427
-  _globals['_RENEWTRUSTREQUEST_TOKENHASHESENTRY']._serialized_start=1377
-  _globals['_RENEWTRUSTREQUEST_TOKENHASHESENTRY']._serialized_end=1427
-  _globals['_RENEWTRUSTRESPONSE']._serialized_start=1429
-  _globals['_RENEWTRUSTRESPONSE']._serialized_end=1494
-  _globals['_TRUST']._serialized_start=1770
-  _globals['_TRUST']._serialized_end=2430
+  _globals['_LISTTRUSTRESPONSE']._serialized_end=612
+  _globals['_ADDCREDENTIALREQUEST']._serialized_start=614
+  _globals['_ADDCREDENTIALREQUEST']._serialized_end=701
+  _globals['_ADDCREDENTIALRESPONSE']._serialized_start=703
+  _globals['_ADDCREDENTIALRESPONSE']._serialized_end=771
+  _globals['_REMOVECREDENTIALREQUEST']._serialized_start=773
+  _globals['_REMOVECREDENTIALREQUEST']._serialized_end=812
+  _globals['_REMOVECREDENTIALRESPONSE']._serialized_start=814
+  _globals['_REMOVECREDENTIALRESPONSE']._serialized_end=885
+  _globals['_ROTATECREDENTIALREQUEST']._serialized_start=887
+  _globals['_ROTATECREDENTIALREQUEST']._serialized_end=946
+  _globals['_ROTATECREDENTIALRESPONSE']._serialized_start=948
+  _globals['_ROTATECREDENTIALRESPONSE']._serialized_end=1019
+  _globals['_FINISHROTATIONREQUEST']._serialized_start=1021
+  _globals['_FINISHROTATIONREQUEST']._serialized_end=1058
+  _globals['_FINISHROTATIONRESPONSE']._serialized_start=1060
+  _globals['_FINISHROTATIONRESPONSE']._serialized_end=1129
+  _globals['_INVITEREQUEST']._serialized_start=1131
+  _globals['_INVITEREQUEST']._serialized_end=1183
+  _globals['_INVITERESPONSE']._serialized_start=1185
+  _globals['_INVITERESPONSE']._serialized_end=1246
+  _globals['_REVOKEINVITATIONREQUEST']._serialized_start=1248
+  _globals['_REVOKEINVITATIONREQUEST']._serialized_end=1285
+  _globals['_REVOKEINVITATIONRESPONSE']._serialized_start=1287
+  _globals['_REVOKEINVITATIONRESPONSE']._serialized_end=1358
+  _globals['_SECUREREQUEST']._serialized_start=1360
+  _globals['_SECUREREQUEST']._serialized_end=1438
+  _globals['_SECURERESPONSE']._serialized_start=1440
+  _globals['_SECURERESPONSE']._serialized_end=1501
+  _globals['_RENEWTRUSTREQUEST']._serialized_start=1504
+  _globals['_RENEWTRUSTREQUEST']._serialized_end=1689
+  _globals['_RENEWTRUSTREQUEST_TOKENHASHESENTRY']._serialized_start=1639
+  _globals['_RENEWTRUSTREQUEST_TOKENHASHESENTRY']._serialized_end=1689
+  _globals['_RENEWTRUSTRESPONSE']._serialized_start=1691
+  _globals['_RENEWTRUSTRESPONSE']._serialized_end=1756
+  _globals['_TRUST']._serialized_start=2032
+  _globals['_TRUST']._serialized_end=2880
 # @@protoc_insertion_point(module_scope)

@@ -78,14 +78,16 @@ class ListTrustRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ListTrustResponse(_message.Message):
-    __slots__ = ("header", "credentials", "invitations")
+    __slots__ = ("header", "credentials", "invitations", "rotating")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     CREDENTIALS_FIELD_NUMBER: _ClassVar[int]
     INVITATIONS_FIELD_NUMBER: _ClassVar[int]
+    ROTATING_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     credentials: _containers.RepeatedCompositeFieldContainer[Credential]
     invitations: _containers.RepeatedCompositeFieldContainer[Invitation]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., credentials: _Optional[_Iterable[_Union[Credential, _Mapping[str, _Any]]]] = ..., invitations: _Optional[_Iterable[_Union[Invitation, _Mapping[str, _Any]]]] = ...) -> None: ...
+    rotating: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., credentials: _Optional[_Iterable[_Union[Credential, _Mapping[str, _Any]]]] = ..., invitations: _Optional[_Iterable[_Union[Invitation, _Mapping[str, _Any]]]] = ..., rotating: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AddCredentialRequest(_message.Message):
     __slots__ = ("credential", "token_hash")
@@ -108,6 +110,32 @@ class RemoveCredentialRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class RemoveCredentialResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ...) -> None: ...
+
+class RotateCredentialRequest(_message.Message):
+    __slots__ = ("name", "token_hash")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_HASH_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    token_hash: bytes
+    def __init__(self, name: _Optional[str] = ..., token_hash: _Optional[bytes] = ...) -> None: ...
+
+class RotateCredentialResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ...) -> None: ...
+
+class FinishRotationRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class FinishRotationResponse(_message.Message):
     __slots__ = ("header",)
     HEADER_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader

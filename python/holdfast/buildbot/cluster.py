@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet.defer import Deferred
 
 from holdfast._engine import task
-from holdfast._engine.credential import path_of
+from holdfast._engine.credential import namespace_of, path_of
 from holdfast.buildbot.notes import note
 from holdfast.changesources import ChangeSources, Fence
 from holdfast.client import Client
@@ -68,7 +68,7 @@ class ClusterSettings:
     """The arguments of the plug-in; see :class:`holdfast.buildbot.Holdfast`."""
 
     endpoints: str | Sequence[str] | None = None
-    namespace: str = "default"
+    namespace: str | None = None
     master_name: str | None = None
     lease: float = 10.0
     watchdog: float = 60.0
@@ -103,10 +103,11 @@ class Cluster:
     def __init__(self, settings: ClusterSettings, master: BuildMaster) -> None:
         self.reactor = master.reactor
         self.master_name: str = settings.master_name or master.name
+        credential = path_of(settings.credential, master.basedir)
         self.client = Client(
             settings.endpoints,
-            credential=path_of(settings.credential, master.basedir),
-            namespace=settings.namespace,
+            credential=credential,
+            namespace=settings.namespace or namespace_of(credential),
             deadline=DEADLINE_S,
         )
         self._settings = settings

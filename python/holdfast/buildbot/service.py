@@ -41,7 +41,8 @@ class Holdfast(BuildbotService):
             enough. None: those in ``HOLDFAST_ENDPOINTS``, else those in the credential file.
         credential: the path of the credential file for a secured cluster, relative to the master's
             directory. None: ``HOLDFAST_CREDENTIAL``, else plain text.
-        namespace: masters that share change sources use the same one.
+        namespace: masters that share change sources use the same one. None: the only one of the
+            credential, else ``default``.
         master_name: the master's name in the cluster, different for each master. None: Buildbot's
             name for it, which is its host and directory.
         lease: how long a dead master keeps its change sources, in seconds: 0.5 to 86,400.
@@ -65,7 +66,7 @@ class Holdfast(BuildbotService):
         endpoints: str | Sequence[str] | None = None,
         *,
         credential: str | os.PathLike[str] | None = None,
-        namespace: str = "default",
+        namespace: str | None = None,
         master_name: str | None = None,
         lease: float = 10.0,
         watchdog: float = 60.0,

@@ -43,7 +43,8 @@ class Store:
         client: a :class:`holdfast.Client`, or the endpoints of a new one, as ``"host:port,…"`` or a
             sequence. None: the default endpoints of a client.
         credential: the credential file of a new client. None: ``HOLDFAST_CREDENTIAL``.
-        namespace: the namespace of a new client. None: ``HOLDFAST_NAMESPACE``, else ``default``.
+        namespace: the namespace of a new client. None: ``HOLDFAST_NAMESPACE``, else the only one of
+            the credential, else ``default``.
         budget: the time in seconds after which ``BusyRetry`` is raised, by :meth:`usevar` and
             :meth:`using` if no node can be reached, and by a commit if it was definitely not
             applied. Otherwise, these calls take up to the client's deadline.

@@ -19,6 +19,8 @@ from holdfast._engine.credential import FILE_BYTES_MAX, Credential
 from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import StatusRequest
 from holdfast.persistence import BadUri, make_store
+from holdfast.persistence.cluster.location import Location
+from holdfast.persistence.uri import Uri
 from tests.support.peer import Peer, connected
 from tests.support.scale import HANG, expiring
 from tests.support.tls import TOKEN, credential_text, server_context
@@ -115,6 +117,19 @@ def test_arguments_come_before_the_environment_and_the_file(file, monkeypatch):
     assert Client().engine.endpoints == ("a:1",)
     engine = Client("b:2", credential="/other").engine
     assert (engine.credential, engine.endpoints) == ("/other", ("b:2",))
+
+
+def test_only_namespace_of_the_file_comes_last(file, monkeypatch):
+    monkeypatch.delenv("HOLDFAST_NAMESPACE", raising=False)
+    assert Client(credential=file).namespace == "default"
+    file.write_text(credential_text(namespace="jobs"))
+    assert Client(credential=file).namespace == "jobs"
+    assert Client(credential=file, namespace="default").namespace == "default"
+    for path, namespace in {"": "jobs", "default": "default"}.items():
+        uri = Uri.parse(f"holdfast+tls:///{path}?credential={file}")
+        assert Location.of(uri).namespace == namespace
+    monkeypatch.setenv("HOLDFAST_NAMESPACE", "named")
+    assert Client(credential=file).namespace == "named"
 
 
 def test_trusted_node_gets_the_token(node, file):

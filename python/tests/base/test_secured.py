@@ -107,6 +107,21 @@ def test_renewed_trust_needs_no_restart(secured, file, tmp_path):
         assert client.state.get_object_id("b", "B")
 
 
+def test_rotation_keeps_a_lock(secured, tmp_path, monkeypatch):
+    for variable in ("HOLDFAST_NAMESPACE", "HOLDFAST_ENDPOINTS"):
+        monkeypatch.delenv(variable, raising=False)
+    file, new = secured.add_client("jobs", "--namespace", "jobs"), tmp_path / "new"
+    with Client(credential=file) as client:
+        with client.locks.hold("job"):
+            secured.run("clients", "rotate", "jobs", "--file", str(new))
+            shutil.copy(new, file)
+            secured.run("clients", "rotate", "jobs", "--finish")
+            assert client.state.get_object_id("a", "A")
+            assert client.locks.get("job")
+        # Only the owner of its lease can have released it.
+        assert client.locks.get("job") is None
+
+
 def test_store_reports_refusals_and_no_missing_objects(secured, file, monkeypatch):
     monkeypatch.setenv("HOLDFAST_CREDENTIAL", str(file))
     body = os.urandom(5 << 20)  # an upload

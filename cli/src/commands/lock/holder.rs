@@ -149,7 +149,7 @@ async fn run_command(
         // The fence is valid in this namespace of this cluster only.
         .env("HOLDFAST_ENDPOINTS", endpoints)
         .env("HOLDFAST_CREDENTIAL", crate::credential::chosen().map_or("".as_ref(), |it| it.path()))
-        .env("HOLDFAST_NAMESPACE", &args.call.namespace)
+        .env("HOLDFAST_NAMESPACE", crate::credential::namespace(&args.call.namespace))
         .env("HOLDFAST_LOCK", held.name())
         .env("HOLDFAST_FENCE", grant.token.to_string())
         .env("HOLDFAST_SLOT", slot.unwrap_or_else(|| grant.slot.to_string()))

@@ -50,6 +50,8 @@ pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<Cl
     let namespace = uri.path.strip_prefix('/').unwrap_or(&uri.path);
     if !namespace.is_empty() {
         config.namespace = namespace.to_owned();
+    } else if let Some(own) = credential.and_then(|it| it.file().namespace.clone()) {
+        config.namespace = own;
     }
     config.call_timeout = wait;
     // A write may take half of it.

@@ -138,7 +138,8 @@ impl ClusterStore {
     /// cluster (default 60).
     ///
     /// A secured cluster has the scheme `holdfast+tls`. The parameter `credential=PATH`, or else the variable
-    /// `HOLDFAST_CREDENTIAL`, names the credential file, which is read now. Its endpoints are the default hosts.
+    /// `HOLDFAST_CREDENTIAL`, names the credential file, which is read now. Its endpoints are the default hosts,
+    /// and its only namespace is the default namespace.
     ///
     /// # Errors
     /// [`Error::BadUri`].
@@ -164,7 +165,8 @@ impl ClusterStore {
         let mut session = self.local().lock();
         let made = || {
             let client =
-                Client::connect_with(self.inner.config.clone(), self.inner.credential.clone());
+                Client::connect_with(self.inner.config.clone(), self.inner.credential.clone())
+                    .with_namespace(&self.inner.config.namespace);
             Arc::new(Session { client, blocks: Mutex::default() })
         };
         session.get_or_insert_with(made).clone()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from holdfast._engine.credential import NOT_A_PATH, VARIABLE, is_secret, path_of
+from holdfast._engine.credential import NOT_A_PATH, VARIABLE, is_secret, namespace_of, path_of
 from holdfast.persistence.uri import Uri
 
 WAIT = 60.0
@@ -56,8 +56,8 @@ class Location:
                 others = "credential, peers" if is_secured else "peers"
                 known = f"the parameters are {others} and timeout_s"
                 raise uri.bad(f"unknown parameter {name!r}; {known}")
-        namespace = uri.path[1:] or "default"
-        return cls(tuple(endpoints), namespace, wait, _path(uri, file) if is_secured else None)
+        path = _path(uri, file) if is_secured else None
+        return cls(tuple(endpoints), uri.path[1:] or namespace_of(path), wait, path)
 
     @property
     def name(self) -> str:

@@ -33,6 +33,7 @@ class ClusterStore(ObjectStore):
             wait for the cluster.
             For a secured cluster: ``holdfast+tls://[HOST:PORT,…]/NAMESPACE[?credential=PATH]``. The
             default file is ``HOLDFAST_CREDENTIAL``, and the default hosts are those in the file.
+            The default namespace is the only one of the credential, if it has only one.
         options: See :class:`~holdfast.persistence.objects.ObjectStore`.
 
     Raises:

@@ -1,0 +1,179 @@
+//! A credential is rotated under running programs, and its only namespace need not be named. // A3
+
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::persistence::{Object, make_store};
+use holdfast_client::{Credential, LockOptions};
+use holdfast_cluster_tests::{
+    Cluster, HANG, NodeProcess, Options, released, skip, wait_for, without_elections,
+};
+use holdfast_proto::v1;
+
+use super::wire::Wire;
+use super::{add, audited, client, is_private, refused, secured, text};
+
+/// Runs a read with this file.
+fn read(cluster: &Cluster, file: &Path) -> anyhow::Result<holdfast_cluster_tests::Ended> {
+    cluster.command(&["state", "list", "--credential", text(file)])
+}
+
+/// Waits until every node has applied what was acknowledged, and checks that the file is refused.
+async fn is_void(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
+    cluster.same_state().await?;
+    refused(&read(cluster, file)?, 5, "unauthenticated", "token")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
+    let cluster = secured(3).await?;
+    let ci = add(&cluster, "ci", &["--namespace", "jobs"])?;
+    let (running, new, old) = (client(&ci), cluster.dir().join("new"), cluster.dir().join("old"));
+    let held = running.locks().hold("job", &LockOptions::default()).await?;
+    let (state, (stop, mut stopped)) = (running.state(), tokio::sync::oneshot::channel());
+    let object = state.get_object_id("a", "A").await?;
+    let writer = tokio::spawn(async move {
+        while stopped.try_recv().is_err() {
+            // The large one is a call of its own, and the small one shares a stream.
+            for bytes in [1, 70_000] {
+                state.set(object, "key", vec![b'1'; bytes]).await?;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        anyhow::Ok(())
+    });
+    // The first rotation retires the credential's own token, and the second one a later token.
+    for _ in 0..2 {
+        cluster.succeed(&["clients", "rotate", "ci", "--file", text(&new)])?;
+        is_private(&new)?;
+        std::fs::copy(ci.path(), &old)?;
+        std::fs::rename(&new, ci.path())?;
+        for file in [&old, ci.path()] {
+            ensure!(read(&cluster, file)?.stdout.contains("A/a"), "{} is refused", file.display());
+        }
+        let listed = cluster.client().trust().list().await?;
+        ensure!(listed.credentials.len() == 2 && listed.rotating == ["ci"], "{listed:?}");
+        for _ in 0..2 {
+            cluster.succeed(&["clients", "rotate", "ci", "--finish"])?;
+        }
+        cluster.written_everywhere().await?;
+        refused(&read(&cluster, &old)?, 5, "unauthenticated", "rotated")?;
+    }
+    stop.send(()).ok();
+    writer.await?.context("a call of the running program")?;
+    held.release().await.context("the lock of the first token")?;
+    audited(&cluster, "calls FinishRotation for \"ci\"").await?;
+    ensure!(cluster.client().trust().list().await?.rotating.is_empty());
+
+    // A new credential of the same name does not bring the tokens back.
+    cluster.succeed(&["clients", "remove", "ci"])?;
+    cluster.succeed(&["clients", "add", "ci", "--file", text(&new)])?;
+    is_void(&cluster, ci.path()).await?;
+
+    let away = cluster.follower().await?;
+    cluster.kill(away);
+    std::fs::remove_file(&old)?;
+    refused(
+        &cluster.command(&["clients", "rotate", "ci", "--file", text(&old)])?,
+        5,
+        "refused",
+        "does not answer",
+    )?;
+    ensure!(!old.exists(), "a useless file is left");
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_admin_is_rotated_and_renewed() -> anyhow::Result<()> {
+    let cluster = secured(1).await?;
+    let (first, new) = (cluster.data_dir(0).join("admin.credential"), cluster.dir().join("new"));
+    refused(
+        &cluster.command(&["clients", "rotate", "nobody", "--finish"])?,
+        1,
+        "absent",
+        "no credential",
+    )?;
+    let reserved = ["clients", "add", "token-00000000000000ab-1", "--file", text(&new)];
+    refused(&cluster.command(&reserved)?, 2, "bad-request", "reserved")?;
+    cluster.succeed(&["clients", "rotate", "admin", "--file", text(&new)])?;
+    let finish = ["clients", "rotate", "admin", "--finish"];
+    refused(&cluster.command(&finish)?, 2, "bad-request", "its own token")?;
+    cluster.use_credential(&new)?;
+    cluster.succeed(&finish)?;
+    is_void(&cluster, &first).await?;
+    refused(&cluster.command(&["clients", "remove", "admin"])?, 5, "refused", "last admin")?;
+
+    // A renewal ends every token, even with the new CA.
+    add(&cluster, "ci", &["--namespace", "jobs"])?;
+    let dir = cluster.dir().join("renewed");
+    cluster.succeed(&["trust", "renew", text(&dir)])?;
+    ensure!(std::fs::read_dir(&dir)?.count() == 2, "there is a file for each token");
+    cluster.use_credential(&dir.join("admin.credential"))?;
+    ensure!(read(&cluster, &dir.join("ci.credential"))?.code == Some(0), "its namespace is lost");
+    for path in [first, new] {
+        let mut stolen = Credential::read(&path)?.file().clone();
+        stolen.ca.clone_from(&cluster.credential().context("secured")?.file().ca);
+        stolen.write(&path)?;
+        is_void(&cluster, &path).await?;
+    }
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_waits_for_the_upgrade_of_all_members() -> anyhow::Result<()> {
+    let program = match released("1cde42b") {
+        Ok(program) => Some(program),
+        Err(why) => return skip(&why),
+    };
+    let cluster =
+        Cluster::start(2, Options { secured: true, program, ..Options::default() }).await?;
+    cluster.kill(1);
+    let mut upgraded =
+        NodeProcess::new(cluster.serve_args(1), without_elections(), &cluster.dir().join("log"))?;
+    upgraded.start()?;
+    let (admin, name) = (cluster.credential().context("secured")?, || "admin".to_owned());
+    wait_for("the upgraded node is ready", HANG, async || {
+        cluster.status(1).await.ok().filter(|it| it.ready)
+    })
+    .await?;
+    let wire = Wire::of(&cluster, 1, &admin).await?;
+    let rotate = v1::RotateCredentialRequest { name: name(), token_hash: vec![1; 32] };
+    for status in [
+        wire.status("v1.Trust/RotateCredential", rotate).await,
+        wire.status("v1.Trust/FinishRotation", v1::FinishRotationRequest { name: name() }).await,
+    ] {
+        ensure!(status.message().contains("upgrade all nodes"), "{status}");
+    }
+    upgraded.kill();
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_namespace_of_a_credential_need_not_be_named() -> anyhow::Result<()> {
+    let cluster = secured(1).await?;
+    let (one, two) = (
+        add(&cluster, "one", &["--namespace", "jobs"])?,
+        add(&cluster, "two", &["--namespace", "a,b"])?,
+    );
+    let file = ["--credential", text(one.path())];
+    cluster.succeed(&[&["state", "set", "a", "b", "7"], &file[..]].concat())?;
+    ensure!(
+        cluster.succeed(&["state", "get", "a", "b", "--namespace", "jobs"])?.stdout.trim() == "7"
+    );
+    let locked = cluster.succeed(
+        &[&["lock"], &file[..], &["job", "--", "printenv", "HOLDFAST_NAMESPACE"]].concat(),
+    )?;
+    ensure!(locked.stdout.trim() == "jobs", "{locked:?}");
+    let named = [&["state", "list", "--namespace", "default"], &file[..]].concat();
+    refused(&cluster.command(&named)?, 5, "forbidden", "\"default\"")?;
+    refused(&read(&cluster, two.path())?, 5, "forbidden", "\"default\"")?;
+
+    let rust = client(&one);
+    ensure!(rust.namespace() == "jobs" && rust.state().find_object_id("a", "cli").await?.is_some());
+    ensure!(rust.with_namespace("default").state().list_objects().await.is_err());
+    for (path, is_saved) in [("", true), ("default", false)] {
+        let store = make_store(&format!("holdfast+tls:///{path}?credential={}", text(one.path())))?;
+        ensure!(store.save(&Object::new("Part", vec![1])).await.is_ok() == is_saved, "/{path}");
+    }
+    cluster.finish().await
+}

@@ -1,0 +1,138 @@
+//! The tokens of a credential, which can be rotated.
+//!
+//! The model: sessions and leases belong to the id of a credential's row, so that row never changes. Each later
+//! token has a row of its own in the same table, named `token-ID-NUMBER` after the credential. The row with the
+//! number 0 is no token: it retires the first one, and has that token's hash with all bits inverted.
+//! The state machine takes all of them for monitors, so rotation needs no command and no feature level.
+//!
+//! Invariants:
+//! - A later token stands for its credential in every respect, and is void without it.
+//! - Callers never see these rows.
+
+use holdfast_machine::trust::{self, Command, Credential, Role, SecretHash};
+use holdfast_machine::{Fault, State};
+
+/// All rows of the table.
+pub(crate) struct Tokens {
+    pub(crate) credentials: Vec<Credential>,
+    later: Vec<Later>,
+}
+
+/// A row that belongs to a credential.
+struct Later {
+    of: u64,
+    number: u64,
+    row: Credential,
+}
+
+/// The credential that a token stands for; `None` if the token is unknown or retired.
+pub(crate) fn holder(state: &State, token: &SecretHash) -> Result<Option<Credential>, Fault> {
+    let Some(row) = trust::credential(state, token)? else { return Ok(None) };
+    match parse(&row.name) {
+        Some((of, _)) => trust::credential_by_id(state, of),
+        None => Ok(is_valid(state, trust::id_of(token), trust::id_of(token)).then_some(row)),
+    }
+}
+
+/// Whether the token with this id still stands for the credential with the id `of`.
+pub(crate) fn is_valid(state: &State, token: u64, of: u64) -> bool {
+    let exists = |id| trust::has_credential(state, id);
+    exists(of) && if token == of { !exists(!token) } else { exists(token) }
+}
+
+/// Whether no credential may have this name.
+pub(crate) fn is_reserved(name: &str) -> bool {
+    parse(name).is_some()
+}
+
+impl Tokens {
+    pub(crate) fn of(state: &State) -> Result<Tokens, Fault> {
+        let mut tokens = Tokens { credentials: Vec::new(), later: Vec::new() };
+        for row in trust::credentials(state)? {
+            match parse(&row.name) {
+                Some((of, number)) => tokens.later.push(Later { of, number, row }),
+                None => tokens.credentials.push(row),
+            }
+        }
+        tokens.later.sort_by_key(|later| later.number);
+        Ok(tokens)
+    }
+
+    /// The hashes of a credential's valid tokens, the newest last.
+    pub(crate) fn valid(&self, credential: &Credential) -> Vec<SecretHash> {
+        let is_retired = self.rows(credential).any(|later| later.number == 0);
+        let later = self.rows(credential).filter(|later| later.number > 0);
+        let first = (!is_retired).then_some(credential.hash);
+        first.into_iter().chain(later.map(|later| later.row.hash)).collect()
+    }
+
+    /// The commands that give a credential a further token; none if it has that token.
+    pub(crate) fn add(&self, credential: &Credential, hash: SecretHash) -> Vec<Command> {
+        if self.valid(credential).contains(&hash) {
+            return Vec::new();
+        }
+        let newest = self.rows(credential).last().map_or(0, |later| later.number);
+        vec![add(credential, newest.saturating_add(1), hash)]
+    }
+
+    /// The commands that retire all tokens of a credential but the newest.
+    pub(crate) fn retire(&self, credential: &Credential) -> Vec<Command> {
+        let mut old = self.valid(credential);
+        old.pop();
+        let later = self.rows(credential).filter(|later| old.contains(&later.row.hash));
+        let first = old
+            .contains(&credential.hash)
+            .then(|| add(credential, 0, credential.hash.map(|byte| !byte)));
+        first.into_iter().chain(later.map(remove)).collect()
+    }
+
+    /// The commands that remove the rows of credentials that were removed or renewed.
+    pub(crate) fn tidy(&self) -> Vec<Command> {
+        let exists = |id| self.credentials.iter().any(|it| trust::id_of(&it.hash) == id);
+        self.later.iter().filter(|later| !exists(later.of)).map(remove).collect()
+    }
+
+    /// Hashes without a token for all rows that callers do not see, because a renewal must replace every hash.
+    pub(crate) fn void_hashes(&self) -> impl Iterator<Item = (String, SecretHash)> {
+        self.later.iter().map(|later| (later.row.name.clone(), rand::random()))
+    }
+
+    fn rows(&self, credential: &Credential) -> impl Iterator<Item = &Later> {
+        let id = trust::id_of(&credential.hash);
+        self.later.iter().filter(move |later| later.of == id)
+    }
+}
+
+fn add(credential: &Credential, number: u64, hash: SecretHash) -> Command {
+    let name = name(trust::id_of(&credential.hash), number);
+    Command::Add(Credential { name, hash, role: Role::Monitor, namespaces: Vec::new() })
+}
+
+fn remove(later: &Later) -> Command {
+    Command::Remove { name: later.row.name.clone() }
+}
+
+fn name(of: u64, number: u64) -> String {
+    format!("token-{of:016x}-{number}")
+}
+
+fn parse(text: &str) -> Option<(u64, u64)> {
+    let (of, number) = text.strip_prefix("token-")?.split_once('-')?;
+    let (of, number) = (u64::from_str_radix(of, 16).ok()?, number.parse().ok()?);
+    (name(of, number) == text).then_some((of, number))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_exact_names_are_reserved() {
+        assert_eq!(parse(&name(0xab, 7)), Some((0xab, 7)));
+        for free in
+            ["ci", "token-1", "token-ab-7", "token-00000000000000ab-07", "token-00000000000000AB-7"]
+        {
+            assert!(!is_reserved(free), "{free}");
+        }
+    }
+}
