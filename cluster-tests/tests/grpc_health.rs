@@ -1,20 +1,27 @@
-//! The gRPC health service says what `/readyz` says, for the node and for each service by name.
+//! The gRPC health service says what `/readyz` says, for the node and for each service by name. Reflection
+//! describes them all.
 //!
-//! Regression: it said SERVING where `/readyz` answered 503, and knew no service by name.
+//! Regression: it said SERVING where `/readyz` answered 503, and knew no service by name. Reflection did not speak
+//! v1alpha, and did not list the health service.
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::{Cluster, Options, bound, http, millis, wait_for};
+use prost::Message as _;
+use prost_types::FileDescriptorProto;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
 /// The whole node, and every service on the clients' port.
-const SERVICES: [&str; 11] = [
+const SERVICES: [&str; 12] = [
     "",
     "holdfast.v1.State",
     "holdfast.v1.Masters",
@@ -26,6 +33,7 @@ const SERVICES: [&str; 11] = [
     "holdfast.v1.Pipeline",
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
+    "grpc.reflection.v1alpha.ServerReflection",
 ];
 /// The longest election time-out, after which `/readyz` answers 503, and two heartbeats.
 const NOT_SERVING_WITHIN: Duration = millis(300 + 2 * 50);
@@ -104,4 +112,52 @@ async fn an_unknown_service_is_not_found() -> anyhow::Result<()> {
     let within = bound(Duration::from_secs(1));
     cluster.wait_end(0, within).await.context("watches hold up the stop")?;
     cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_versions_of_reflection_list_and_describe_every_service() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let channel =
+        Channel::from_shared(format!("http://{}", cluster.endpoint(0)))?.connect().await?;
+    for version in ["v1", "v1alpha"] {
+        let list = || MessageRequest::ListServices(String::new());
+        let ask = |request| reflect(&channel, version, "", request);
+        let Some(MessageResponse::ListServicesResponse(listed)) = ask(list()).await? else {
+            bail!("{version} has no list")
+        };
+        for service in &SERVICES[1..] {
+            let times = listed.service.iter().filter(|it| it.name == *service).count();
+            ensure!(times == 1, "{version} lists {service} {times} times");
+            let answer = ask(MessageRequest::FileContainingSymbol((*service).to_owned())).await?;
+            let Some(MessageResponse::FileDescriptorResponse(files)) = answer else {
+                bail!("{version} does not describe {service}")
+            };
+            let file = FileDescriptorProto::decode(&*files.file_descriptor_proto[0])?;
+            let mut names =
+                file.service.iter().map(|it| format!("{}.{}", file.package(), it.name()));
+            ensure!(names.any(|name| name == *service), "{version}: {service} in {}", file.name());
+        }
+        // A request has at most 2,048 bytes, five of which are keys and lengths here.
+        let (longest, too_long) = ("h".repeat(2043), "h".repeat(2044));
+        ensure!(reflect(&channel, version, &longest, list()).await?.is_some());
+        ensure!(reflect(&channel, version, &too_long, list()).await?.is_none());
+    }
+    cluster.finish().await
+}
+
+/// The messages of both versions have the same fields.
+async fn reflect(
+    channel: &Channel,
+    version: &str,
+    host: &str,
+    request: MessageRequest,
+) -> anyhow::Result<Option<MessageResponse>> {
+    let mut grpc = tonic::client::Grpc::new(channel.clone());
+    grpc.ready().await?;
+    let request = ServerReflectionRequest { host: host.to_owned(), message_request: Some(request) };
+    let path =
+        format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo").parse()?;
+    let codec = tonic_prost::ProstCodec::<_, ServerReflectionResponse>::default();
+    let answers = grpc.server_streaming(tonic::Request::new(request), path, codec).await?;
+    Ok(answers.into_inner().message().await?.and_then(|answer| answer.message_response))
 }

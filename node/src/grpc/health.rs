@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
-use holdfast_proto::v1;
 use prost::Message as _;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{self, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
-use tonic_reflection::pb::v1::server_reflection_server;
 
+use super::access::rules::quoted;
+use super::reflection;
 use crate::node::Node;
 use crate::runtime::{self, watch};
 
@@ -52,13 +52,13 @@ fn status(node: &Node) -> ServingStatus {
 
 /// The full names of all services on the clients' port.
 fn services() -> BTreeSet<String> {
-    let files = prost_types::FileDescriptorSet::decode(v1::FILE_DESCRIPTOR_SET)
-        .expect("the descriptor set was compiled with this binary");
-    let ours = files.file.iter().flat_map(|file| {
+    let sets = reflection::DEFINITIONS.map(|set| {
+        prost_types::FileDescriptorSet::decode(set).expect("it was compiled with this binary")
+    });
+    let names = sets.iter().flat_map(|set| &set.file).flat_map(|file| {
         file.service.iter().map(move |service| format!("{}.{}", file.package(), service.name()))
     });
-    let standard = [health_server::SERVICE_NAME, server_reflection_server::SERVICE_NAME];
-    ours.chain(standard.map(str::to_owned)).collect()
+    names.collect()
 }
 
 pub(super) struct Health {
@@ -88,7 +88,7 @@ impl health_server::Health for Health {
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let service = request.into_inner().service;
         if !self.knows(&service) {
-            return Err(Status::not_found(format!("unknown service {service:?}")));
+            return Err(Status::not_found(format!("unknown service {}", quoted(&service))));
         }
         Ok(Response::new(response(status(&self.node))))
     }
@@ -110,6 +110,8 @@ impl health_server::Health for Health {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::v1;
+
     use super::*;
 
     #[test]
@@ -129,6 +131,7 @@ mod tests {
             v1::pipeline_server::SERVICE_NAME,
             "grpc.health.v1.Health",
             "grpc.reflection.v1.ServerReflection",
+            "grpc.reflection.v1alpha.ServerReflection",
         ];
         assert_eq!(services, known.map(str::to_owned).into());
     }

@@ -20,6 +20,8 @@ mod objects;
 pub(crate) mod own_cluster;
 pub(crate) mod peer;
 mod pipeline;
+mod reflection;
+mod screen;
 mod state;
 mod status;
 mod stm;
@@ -31,7 +33,9 @@ mod watch;
 
 use std::sync::Arc;
 
-use holdfast_machine::{Command, Origin, Reply, Request, Response, State, fenced, level};
+use axum::middleware::{self, Next};
+use axum::{extract, response};
+use holdfast_machine::{Command, Origin, Reply, Request, Response, State, fenced, level, limits};
 use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, service::Routes};
@@ -44,14 +48,10 @@ const NAMESPACE_DEFAULT: &str = "default";
 
 /// Everything that clients may call.
 pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .expect("the descriptor set was compiled with this binary");
+    screen::prepare();
     let calls = Calls(Arc::clone(node));
     let guarded = || Guarded(calls.clone());
-    let routes = Routes::new(health::service(node))
-        .add_service(reflection)
+    let routes = reflection::add_to(Routes::new(health::service(node)))
         .add_service(v1::state_server::StateServer::new(guarded()))
         .add_service(v1::masters_server::MastersServer::new(guarded()))
         .add_service(v1::change_sources_server::ChangeSourcesServer::new(guarded()))
@@ -61,7 +61,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(v1::objects_server::ObjectsServer::new(guarded()))
         .add_service(
             v1::stm_server::StmServer::new(guarded())
-                .max_decoding_message_size(stm::REQUEST_BYTES_MAX),
+                .max_decoding_message_size(screen::STM_BYTES_MAX),
         )
         .add_service(v1::pipeline_server::PipelineServer::new(guarded()))
         .add_service(v1::watch_server::WatchServer::new(Guarded(watch::Watches::new(
@@ -69,7 +69,20 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         ))))
         .add_service(v1::trust_server::TrustServer::new(guarded()))
         .prepare();
-    own_cluster::only(routes, node)
+    Routes::from(routes.into_axum_router().layer(middleware::from_fn_with_state(calls, check)))
+}
+
+/// The checks around all services, before any of them reads a request.
+async fn check(
+    extract::State(calls): extract::State<Calls>,
+    request: extract::Request,
+    next: Next,
+) -> response::Response {
+    let own = own_cluster::check(&calls.0, request.headers());
+    match own.and_then(|()| screen::client_call(&calls, request)) {
+        Ok(request) => next.run(request).await,
+        Err(status) => status.into_http(),
+    }
 }
 
 /// The implementation of every service: each in its own file.
@@ -206,6 +219,11 @@ impl Calls {
 
 fn namespace(name: String) -> String {
     if name.is_empty() { NAMESPACE_DEFAULT.to_owned() } else { name }
+}
+
+/// A caller's text for a refusal. No valid name is longer, so only invalid ones are cut.
+fn echo(text: &str) -> &str {
+    &text[..text.floor_char_boundary(limits::NAME_BYTES_MAX)]
 }
 
 /// A reply of another connector than the one that was asked.

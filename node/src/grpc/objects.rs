@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use holdfast_machine::objects::{
     self, Body, Command, Filter, Record, Reply as Done, Small, Staged,
 };
-use holdfast_machine::{Command as Any, Field, Hash, Refusal, Reply, State, limits};
+use holdfast_machine::{Command as Any, Hash, Reply, State, limits};
 use holdfast_proto::v1;
 use holdfast_proto::v1::objects_server::Objects as Service;
 use tonic::metadata::MetadataMap;
@@ -16,20 +16,8 @@ use super::upload::Answers;
 use super::{Answered, Calls, download, foreign, namespace};
 use crate::store::Pin;
 
-/// Ids in one load at most.
-const IDS_PER_LOAD_MAX: u64 = 65_536;
-
 fn missing(field: &str) -> String {
     format!("objects: an object has no {field}")
-}
-
-/// Refuses what a request may not have so many of.
-fn at_most(field: Field, actual: usize, max: u64) -> Result<(), Refusal> {
-    let actual = actual as u64;
-    match actual > max {
-        true => Err(Refusal::OutOfBounds { field, actual, min: 0, max }),
-        false => Ok(()),
-    }
 }
 
 fn record(record: Option<v1::ObjectRecord>) -> Result<Record, String> {
@@ -95,12 +83,6 @@ impl Calls {
     ) -> Result<(State, Pin), Status> {
         self.read(metadata, options).await?;
         Ok(self.0.applied.pinned())
-    }
-
-    /// Refuses a read before it begins.
-    fn allowed(&self, checked: Result<(), Refusal>) -> Result<(), Status> {
-        let revision = || self.0.applied.state().header().revision;
-        checked.map_err(|refusal| self.0.refused(&refusal, revision()))
     }
 }
 
@@ -193,7 +175,6 @@ impl Service for Calls {
         request: Request<v1::LoadObjectsRequest>,
     ) -> Result<Response<Self::LoadObjectsStream>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.allowed(at_most(Field::Ids, request.ids.len(), IDS_PER_LOAD_MAX))?;
         let read = self.read_pinned(&metadata, request.read).await?;
         let (namespace, ids) = (namespace(request.namespace), request.ids);
         let with_bodies = !request.only_records;
@@ -223,8 +204,6 @@ impl Service for Calls {
         request: Request<v1::ListStoredObjectsRequest>,
     ) -> Result<Response<Self::ListStoredObjectsStream>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let entries = request.metadata.len();
-        self.allowed(at_most(Field::MetadataEntries, entries, limits::METADATA_ENTRIES_MAX))?;
         let state = self.read(&metadata, request.read).await?;
         let class_name = Some(request.class_name).filter(|name| !name.is_empty());
         let asked = request.metadata.into_iter().collect::<BTreeMap<_, _>>();

@@ -8,13 +8,8 @@
 //! The check is around all services, before any of them looks at a call. Calls inside a `Pipeline` are
 //! covered by the stream that carries them.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
 use axum::http::HeaderMap;
-use axum::middleware::{self, Next};
-use axum::response::Response;
-use tonic::service::Routes;
+use tonic::Status;
 
 use crate::node::Node;
 
@@ -23,17 +18,10 @@ pub(crate) const CLUSTER: &str = "holdfast-cluster";
 /// How much of a foreign name is repeated in the refusal, in characters: a cluster id has 36.
 const NAMED_CHARS_MAX: usize = 64;
 
-/// These services, for calls that mean this cluster.
-pub(super) fn only(routes: Routes, node: &Arc<Node>) -> Routes {
-    let check = middleware::from_fn_with_state(Arc::clone(node), check);
-    Routes::from(routes.into_axum_router().layer(check))
-}
-
-async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
-    match other(request.headers(), &node.peers.own().cluster_id) {
-        None => next.run(request).await,
-        Some(named) => node.other_cluster(&named).into_http(),
-    }
+/// Refuses a call whose metadata names another cluster.
+pub(super) fn check(node: &Node, headers: &HeaderMap) -> Result<(), Status> {
+    let named = other(headers, &node.peers.own().cluster_id);
+    named.map_or(Ok(()), |named| Err(node.other_cluster(&named)))
 }
 
 /// The cluster that a call names, if it is not `own`.

@@ -10,25 +10,26 @@
 //! - At most [`CALLS_MAX`] calls of a stream are worked on; nothing is read while there are as many, or
 //!   while the reader leaves answers lying.
 //! - Every call that was taken out is answered, unless the stream breaks.
+//! - A message that is refused ends the stream after those answers, because clients take the status of the
+//!   stream for that of its unanswered calls.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt as _};
 use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::Calls;
 use super::access::caller::Caller;
-use super::header;
+use super::access::rules::quoted;
 use super::unary::{self, Call, Outcome};
+use super::{Calls, header, screen};
 
 /// How many calls of one stream are worked on at a time: as many as of one connection.
 const CALLS_MAX: usize = 256;
-/// Largest response of a call, in bytes: the longest values, some of them together.
-const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Size at which a message of answers is closed, in bytes; one answer more may be in it.
 const ANSWERS_BYTES: usize = 64 << 10;
 
@@ -48,6 +49,7 @@ impl v1::pipeline_server::Pipeline for Calls {
             waiting: VecDeque::new(),
             running: FuturesUnordered::new(),
             is_open: true,
+            refusal: None,
             // An error means that the node is gone, which is the same.
             closing: async move { drop(closing.wait_for(|closing| *closing).await) }.boxed(),
         };
@@ -66,6 +68,8 @@ struct Exchange {
     running: FuturesUnordered<BoxFuture<'static, v1::PipedAnswer>>,
     /// Further calls may come.
     is_open: bool,
+    /// Why the last message was refused.
+    refusal: Option<Status>,
     /// Ends when the node closes its connections. Polled while the stream is open only.
     closing: BoxFuture<'static, ()>,
 }
@@ -85,13 +89,15 @@ impl Exchange {
                     Ok(Some(message)) => self.waiting.extend(message.calls),
                     // What runs is answered to one who has only ended its side.
                     Ok(None) => self.is_open = false,
-                    Err(_) => return None,
+                    // The calls of a message that is too large may pass when clients send them again.
+                    Err(status) if status.code() == Code::OutOfRange => self.is_open = false,
+                    Err(status) => (self.is_open, self.refusal) = (false, Some(status)),
                 },
                 () = &mut self.closing, if self.is_open => self.is_open = false,
             }
             self.begin();
         }
-        None
+        Some((Err(self.refusal.take()?), self))
     }
 
     /// Begins what there is room for.
@@ -118,7 +124,7 @@ impl Exchange {
 
 async fn answer(calls: Calls, caller: Option<Arc<Caller>>, call: v1::PipedCall) -> v1::PipedAnswer {
     let v1::PipedCall { id, method, timeout_ms, message } = call;
-    match carry_out(calls, caller, &method, timeout_ms, message).await {
+    match carry_out(calls, caller, &method, timeout_ms, message.into()).await {
         Ok(message) => {
             v1::PipedAnswer { id, code: 0, message, error: String::new(), details: Vec::new() }
         }
@@ -137,19 +143,15 @@ async fn carry_out(
     caller: Option<Arc<Caller>>,
     method: &str,
     timeout_ms: u64,
-    message: Vec<u8>,
+    message: Bytes,
 ) -> Outcome {
     let handler = unary::handler(method).ok_or_else(|| {
-        Status::unimplemented(format!("{method:?} is not a unary method of this node"))
+        Status::unimplemented(format!("{} is not a unary method of this node", quoted(method)))
     })?;
+    screen::piped_call(&calls, caller.as_ref(), method, &message).await?;
     let mut metadata = MetadataMap::new();
     if timeout_ms > 0 {
         header::set_timeout(&mut metadata, timeout_ms);
     }
-    let answer = handler(calls, Call { metadata, caller, message }).await?;
-    if answer.len() > RESPONSE_BYTES_MAX {
-        let message = "the response is too large for a pipeline; make this call on its own";
-        return Err(Status::resource_exhausted(message));
-    }
-    Ok(answer)
+    handler(calls, Call { metadata, caller, message }).await
 }

@@ -11,7 +11,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::export::{self, from_wire};
-use super::{Answered, Calls, foreign, namespace};
+use super::{Answered, Calls, echo, foreign, namespace, unary};
 
 /// The claim that a write depends on. A lock is for [`Calls::write_under`].
 fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
@@ -131,8 +131,8 @@ impl Service for Calls {
             let state = self.read(&metadata, request.read).await?;
             let known = self.checked(values::object_id(&state, &namespace, &name, &class_name))?;
             let revision = state.header().revision;
-            let object_id =
-                known.ok_or_else(|| self.0.unknown_name(&class_name, &name, revision))?;
+            let object_id = known
+                .ok_or_else(|| self.0.unknown_name(echo(&class_name), echo(&name), revision))?;
             let header = Some(self.0.header_of(&state));
             return Ok(Response::new(v1::GetObjectIdResponse { header, object_id }));
         }
@@ -166,19 +166,13 @@ impl Service for Calls {
         &self,
         request: Request<v1::GetStateManyRequest>,
     ) -> Result<Response<v1::GetStateManyResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let names = request.names.len();
-        if names > limits::NAMES_PER_GET_MAX {
-            return Err(self.0.bad_request(format!(
-                "names has {names} entries (limit {}); split the request",
-                limits::NAMES_PER_GET_MAX
-            )));
-        }
+        let (metadata, extensions, request) = request.into_parts();
         let state = self.read(&metadata, request.read).await?;
         let namespace = namespace(request.namespace);
         let found =
             self.checked(values::get_many(&state, &namespace, request.object_id, &request.names))?;
         let found = found.ok_or_else(|| self.unknown_object(request.object_id, &state))?;
+        unary::check_response(&extensions, found.iter().map(|it| it.value.len()).sum())?;
         let items = found.iter().map(item).collect();
         let header = Some(self.0.header_of(&state));
         Ok(Response::new(v1::GetStateManyResponse { header, items }))

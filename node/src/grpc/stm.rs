@@ -8,11 +8,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::feed::{self, Ended, Feed, RESPONSE_BYTES, Responses};
-use super::{Answered, Calls, foreign, namespace};
+use super::{Answered, Calls, foreign, namespace, unary};
 
-/// Largest request that is taken in, in bytes: beyond the largest transaction, so that one which is too
-/// large is refused with its numbers, and what the state machine decodes.
-pub(super) const REQUEST_BYTES_MAX: usize = limits::DECODE_BYTES_MAX;
 /// Most bytes of values that a conflict carries (1 MiB): the largest value, or many small ones.
 const CONFLICT_BYTES_MAX: usize = limits::VALUE_BYTES_MAX;
 
@@ -46,10 +43,6 @@ fn variable(key: Vec<u8>, found: Option<&Found<'_>>) -> v1::Variable {
             value: value.to_vec(),
         },
     }
-}
-
-fn too_large(field: Field, actual: usize, allowed: usize) -> Refusal {
-    Refusal::TransactionTooLarge { field, actual: actual as u64, allowed: allowed as u64 }
 }
 
 impl Calls {
@@ -109,16 +102,10 @@ impl Service for Calls {
         &self,
         request: Request<v1::GetVariablesRequest>,
     ) -> Result<Response<v1::GetVariablesResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let keys = request.keys.len();
-        if keys > limits::TRANSACTION_KEYS_MAX {
-            let refusal = too_large(Field::Keys, keys, limits::TRANSACTION_KEYS_MAX);
-            let revision = self.0.applied.state().header().revision;
-            return Err(self.0.refused(&refusal, revision));
-        }
+        let (metadata, extensions, request) = request.into_parts();
         let state = self.read(&metadata, request.read).await?;
         let namespace = namespace(request.namespace);
-        let mut found = Vec::with_capacity(keys);
+        let mut found = Vec::with_capacity(request.keys.len());
         for key in &request.keys {
             let mut one = self.checked(stm::get(&state, &namespace, key))?;
             if let (true, Some(one)) = (request.only_versions, &mut one) {
@@ -128,9 +115,11 @@ impl Service for Calls {
         }
         let bytes: usize = found.iter().flatten().map(|found| found.value.len()).sum();
         if bytes > limits::TRANSACTION_BYTES_MAX {
-            let refusal = too_large(Field::Bytes, bytes, limits::TRANSACTION_BYTES_MAX);
+            let (actual, allowed) = (bytes as u64, limits::TRANSACTION_BYTES_MAX as u64);
+            let refusal = Refusal::TransactionTooLarge { field: Field::Bytes, actual, allowed };
             return Err(self.0.refused(&refusal, state.header().revision));
         }
+        unary::check_response(&extensions, bytes)?;
         let variables = request.keys.into_iter().zip(&found);
         Ok(Response::new(v1::GetVariablesResponse {
             header: Some(self.0.header_of(&state)),

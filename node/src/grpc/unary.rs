@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_proto::v1;
@@ -12,6 +13,9 @@ use tonic::{Extensions, Request, Response, Status};
 use super::access::caller::Caller;
 use super::{Calls, Guarded};
 
+/// Largest response of a call, in bytes: the longest values, some of them together.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
 /// An encoded response.
 pub(super) type Outcome = Result<Vec<u8>, Status>;
 
@@ -20,7 +24,22 @@ pub(super) struct Call {
     pub(super) metadata: MetadataMap,
     pub(super) caller: Option<Arc<Caller>>,
     /// An encoded request.
-    pub(super) message: Vec<u8>,
+    pub(super) message: Bytes,
+}
+
+/// In the extensions of each of these calls.
+#[derive(Clone)]
+struct Piped;
+
+/// Refuses a response of this size, if its call came by name. A short request can ask for many large values, so
+/// their service checks this before it copies them.
+pub(super) fn check_response(extensions: &Extensions, bytes: usize) -> Result<(), Status> {
+    if extensions.get::<Piped>().is_some() { fits(bytes) } else { Ok(()) }
+}
+
+fn fits(bytes: usize) -> Result<(), Status> {
+    let message = "the response is too large for a pipeline; make this call on its own";
+    (bytes <= RESPONSE_BYTES_MAX).then_some(()).ok_or_else(|| Status::resource_exhausted(message))
 }
 
 /// Carries out one method.
@@ -58,12 +77,14 @@ fn unary<Q: Message + Default + 'static, A: Message + 'static>(
     async move {
         let Call { metadata, caller, message } = call;
         // The code that tonic uses.
-        let request = Q::decode(&*message).map_err(|error| Status::internal(error.to_string()))?;
+        let request = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
         let mut request = Request::from_parts(metadata, Extensions::default(), request);
+        request.extensions_mut().insert(Piped);
         if let Some(caller) = caller {
             request.extensions_mut().insert(caller);
         }
-        Ok(method(&Guarded(calls), request).await?.into_inner().encode_to_vec())
+        let response = method(&Guarded(calls), request).await?.into_inner().encode_to_vec();
+        fits(response.len()).map(|()| response)
     }
     .boxed()
 }

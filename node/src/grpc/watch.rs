@@ -36,8 +36,6 @@ const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
 const PROGRESS_MS_MIN: u32 = 100;
 /// For how long a node that hears of no leader goes on as if it knew all there is.
 const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
-/// Filters of one watch at most.
-const FILTERS_MAX: usize = 64;
 
 /// The service, with what it counts.
 #[derive(Clone)]
@@ -241,12 +239,6 @@ struct Filter {
 
 impl Filter {
     fn read(namespace_: String, filters: Vec<v1::WatchFilter>) -> Result<Filter, String> {
-        if filters.len() > FILTERS_MAX {
-            return Err(format!(
-                "filters has {} entries; the limit is {FILTERS_MAX}",
-                filters.len()
-            ));
-        }
         let missing = || "filters: a filter is empty".to_owned();
         let any = filters.into_iter().map(|filter| filter.what.ok_or_else(missing));
         Ok(Filter { namespace: namespace(namespace_), any: any.collect::<Result<_, _>>()? })

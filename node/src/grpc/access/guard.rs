@@ -74,6 +74,38 @@ impl Calls {
         };
         self.0.peers.security().is_secured().then(check)
     }
+
+    /// The part of the check that needs no request.
+    pub(crate) fn admit_role(
+        &self,
+        name: &str,
+        needs: Needs,
+        caller: &Caller,
+    ) -> Result<(), Status> {
+        let checked = self.check_role(name, needs, caller);
+        checked.inspect_err(|status| audit::refused(caller, status.message()))
+    }
+
+    fn check_role(&self, name: &str, needs: Needs, caller: &Caller) -> Result<(), Status> {
+        let role = caller.credential().map(|credential| credential.role);
+        let (is_allowed, needs) = match needs {
+            Needs::AnyCredential => (role.is_some(), "a credential"),
+            Needs::Reader => (
+                matches!(role, Some(Role::Admin | Role::Client | Role::ReadOnly)),
+                "a client's credential",
+            ),
+            Needs::Writer => {
+                (matches!(role, Some(Role::Admin | Role::Client)), "a credential that may write")
+            }
+            Needs::Admin => (role == Some(Role::Admin), "an admin's credential"),
+            Needs::Node => (role.is_none(), "a join line"),
+        };
+        is_allowed.then_some(()).ok_or_else(|| self.forbidden(name, &format!("it needs {needs}")))
+    }
+
+    fn forbidden(&self, name: &str, why: &str) -> Status {
+        self.0.rejected(Code::PermissionDenied, "FORBIDDEN", format!("{name} is forbidden: {why}"))
+    }
 }
 
 impl Check {
@@ -114,7 +146,7 @@ impl Check {
 
     async fn decide(&self, caller: &Caller) -> Result<(), Status> {
         let (rule, node) = (&self.rule, &self.calls.0);
-        self.check_role(caller)?;
+        self.calls.check_role(self.name, rule.needs, caller)?;
         let Some(credential) = caller.credential() else { return Ok(()) };
         let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
         if rule.needs == Needs::Admin && !rule.is_local {
@@ -164,23 +196,6 @@ impl Check {
         is_present.then_some(()).ok_or_else(caller::unknown_token)
     }
 
-    fn check_role(&self, caller: &Caller) -> Result<(), Status> {
-        let role = caller.credential().map(|credential| credential.role);
-        let (is_allowed, needs) = match self.rule.needs {
-            Needs::AnyCredential => (role.is_some(), "a credential"),
-            Needs::Reader => (
-                matches!(role, Some(Role::Admin | Role::Client | Role::ReadOnly)),
-                "a client's credential",
-            ),
-            Needs::Writer => {
-                (matches!(role, Some(Role::Admin | Role::Client)), "a credential that may write")
-            }
-            Needs::Admin => (role == Some(Role::Admin), "an admin's credential"),
-            Needs::Node => (role.is_none(), "a join line"),
-        };
-        is_allowed.then_some(()).ok_or_else(|| self.forbidden(&format!("it needs {needs}")))
-    }
-
     fn check_owner(
         &self,
         state: &State,
@@ -224,10 +239,6 @@ impl Check {
     }
 
     fn forbidden(&self, why: &str) -> Status {
-        self.calls.0.rejected(
-            Code::PermissionDenied,
-            "FORBIDDEN",
-            format!("{} is forbidden: {why}", self.name),
-        )
+        self.calls.forbidden(self.name, why)
     }
 }

@@ -11,6 +11,7 @@ use tonic::Status;
 use super::link::{self, Link, Pass, Proof};
 use crate::audit;
 use crate::grpc::door::Door;
+use crate::grpc::screen;
 use crate::raft::network::keys;
 use crate::store::Network;
 
@@ -62,7 +63,7 @@ pub(crate) async fn check(State(door): State<Door>, mut request: Request, next: 
         }
         request.extensions_mut().insert(stranger);
     }
-    next.run(request).await
+    next.run(screen::peer_call(request)).await
 }
 
 impl Stranger {

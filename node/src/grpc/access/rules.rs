@@ -23,6 +23,8 @@ use Needs::{Admin, AnyCredential, Node, Reader, Writer};
 /// What one request demands of its caller.
 pub(crate) struct Rule {
     pub(super) needs: Needs,
+    /// The least that any request of this call needs.
+    least: Needs,
     /// Whether an admin's call has to work without a quorum.
     pub(super) is_local: bool,
     pub(super) namespace: Option<String>,
@@ -38,6 +40,9 @@ pub(crate) struct Rule {
 /// A request that has a rule.
 pub(crate) trait Ruled {
     fn rule(&self) -> Rule;
+
+    /// What a caller must be, whatever the request says.
+    fn least() -> Needs;
 }
 
 macro_rules! rules {
@@ -48,8 +53,33 @@ macro_rules! rules {
                 let _ = $request;
                 $rule
             }
+
+            fn least() -> Needs {
+                Self::default().rule().least
+            }
         }
     )+)*};
+}
+
+macro_rules! streams {
+    ($($message:ty => $needs:expr;)*) => {$(
+        impl Ruled for Streaming<$message> {
+            fn rule(&self) -> Rule {
+                only($needs)
+            }
+
+            fn least() -> Needs {
+                $needs
+            }
+        }
+    )*};
+}
+
+// The messages of these streams have rules of their own.
+streams! {
+    ExchangeRequest => AnyCredential;
+    AttachLeaseRequest => Writer;
+    UploadRequest => Writer;
 }
 
 rules! { r:
@@ -93,9 +123,6 @@ rules! { r:
         ..write(&r.namespace, r.context).audit(about(&r.name))
     };
 
-    // The messages of these streams have rules of their own.
-    Streaming<ExchangeRequest> => only(AnyCredential);
-    Streaming<AttachLeaseRequest>, Streaming<UploadRequest> => only(Writer);
     AttachLeaseRequest => write(&r.namespace, None).own(Lease, r.lease_id);
     UploadRequest => write(&r.namespace, None).own(Upload, r.upload_id);
 
@@ -103,7 +130,7 @@ rules! { r:
     KeepSessionRequest => only(Reader).in_session(r.context);
     CloseSessionRequest => Rule { session: r.session_id, ..only(Reader) };
 
-    StatusRequest, ListMembersRequest, GetLastBackupRequest, GetSecurityRequest
+    StatusRequest, GetHealthRequest, ListMembersRequest, GetLastBackupRequest, GetSecurityRequest
         => only(AnyCredential);
     JoinRequest => only(Node);
 
@@ -119,13 +146,15 @@ rules! { r:
     RemoveMemberRequest, MoveLeadRequest => only(Admin).audit(format!(" for n{}", r.node_id));
     AddCredentialRequest
         => only(Admin).audit(about(r.credential.as_ref().map_or("", |new| &new.name)));
-    RemoveCredentialRequest => only(Admin).audit(about(&r.name));
+    RemoveCredentialRequest, RotateCredentialRequest, FinishRotationRequest
+        => only(Admin).audit(about(&r.name));
     RevokeInvitationRequest => only(Admin).audit(format!(" for {:016x}", r.id));
 }
 
 fn only(needs: Needs) -> Rule {
     Rule {
         needs,
+        least: needs,
         is_local: false,
         namespace: None,
         session: 0,
@@ -143,8 +172,8 @@ fn about(name: &str) -> String {
     format!(" for {}", quoted(name))
 }
 
-/// A caller's text for a log line: short, and on one line.
-pub(super) fn quoted(text: &str) -> String {
+/// A caller's text for a log line or a refusal: short, and on one line.
+pub(crate) fn quoted(text: &str) -> String {
     format!("{:?}", holdfast_proto::secrets::redacted(&format!("{text:.100}")))
 }
 
@@ -162,7 +191,7 @@ impl Rule {
     }
 
     fn reads_if(self, changes_nothing: bool) -> Rule {
-        if changes_nothing { Rule { needs: Reader, ..self } } else { self }
+        Rule { needs: if changes_nothing { Reader } else { self.needs }, least: Reader, ..self }
     }
 
     fn audit(self, text: String) -> Rule {

@@ -1,0 +1,70 @@
+//! Measures and limits the memory of a node.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+
+/// The largest resident size of a process since some moment; see proc_pid_clear_refs(5).
+pub(super) struct Peak {
+    pid: u32,
+    before: usize,
+}
+
+impl Peak {
+    pub(super) fn from_now(pid: u32) -> anyhow::Result<Peak> {
+        fs::write(format!("/proc/{pid}/clear_refs"), "5").context("reset the peak")?;
+        Ok(Peak { pid, before: peak_bytes(pid)? })
+    }
+
+    pub(super) fn bytes_and_growth(&self) -> anyhow::Result<(usize, usize)> {
+        let peak = peak_bytes(self.pid)?;
+        Ok((peak, peak.saturating_sub(self.before)))
+    }
+}
+
+fn peak_bytes(pid: u32) -> anyhow::Result<usize> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line =
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("it has ended")?;
+    Ok(line.trim_end_matches("kB").trim().parse::<usize>()? << 10)
+}
+
+/// A group below the test's own, in either version of cgroups(7). Dropping it moves its process back.
+pub(super) struct Cgroup {
+    parent: PathBuf,
+    dir: PathBuf,
+    pid: u32,
+}
+
+impl Cgroup {
+    /// Needs root. In version 2, the test's group must pass the memory controller on.
+    pub(super) fn limit(pid: u32, bytes: usize) -> anyhow::Result<Cgroup> {
+        let own = fs::read_to_string("/proc/self/cgroup")?;
+        let group = |mark| own.lines().find_map(|line| Some(line.split_once(mark)?.1));
+        let (root, group, file) = match group(":memory:/") {
+            Some(group) => ("/sys/fs/cgroup/memory", group, "memory.limit_in_bytes"),
+            None => ("/sys/fs/cgroup", group("0::/").context("no cgroups")?, "memory.max"),
+        };
+        let parent = Path::new(root).join(group);
+        let dir = parent.join(format!("holdfast-test-{pid}"));
+        fs::create_dir(&dir)?;
+        let cgroup = Cgroup { parent, dir, pid };
+        fs::write(cgroup.dir.join(file), bytes.to_string())?;
+        fs::write(cgroup.dir.join("cgroup.procs"), pid.to_string())?;
+        Ok(cgroup)
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        let procs = fs::read_to_string(self.dir.join("cgroup.procs")).unwrap_or_default();
+        let moved = match procs.is_empty() {
+            true => Ok(()),
+            false => fs::write(self.parent.join("cgroup.procs"), self.pid.to_string()),
+        };
+        if let Err(error) = moved.and_then(|()| fs::remove_dir(&self.dir)) {
+            eprintln!("cannot remove {}: {error}", self.dir.display());
+        }
+    }
+}

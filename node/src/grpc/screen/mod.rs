@@ -1,0 +1,154 @@
+//! Checks a request before it is decoded: the role of its caller, and the length of its lists.
+//!
+//! Decoding turns an empty item of two bytes into a structure of up to 200, so a list must be counted first.
+//! `count` does that on the encoded bytes, `limits` has the limit and the refusal of each list, and `messages`
+//! takes whole messages from the body of a call.
+//!
+//! # Invariants
+//!
+//! - The calls and their lists come from the definitions, so a new call is checked without a change here.
+//! - A caller whose role fits no request of a call is refused before the body is read.
+//! - The body of a call without lists is left alone: its decoded request is no larger than its bytes.
+
+mod count;
+mod limits;
+mod messages;
+
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+
+use axum::extract::Request;
+use bytes::Bytes;
+use holdfast_machine::limits::DECODE_BYTES_MAX;
+use holdfast_proto::{peer, v1};
+use prost::Message as _;
+use prost_types::FileDescriptorSet;
+use tonic::Status;
+
+use super::Calls;
+use super::access::caller::Caller;
+use super::access::rules::{Needs, Ruled};
+use crate::raft::network::MESSAGE_BYTES_MAX;
+use crate::runtime;
+use count::{Excess, Shape};
+
+/// Largest request of the service `Stm`, in bytes. It is above the largest transaction, so that a larger one is
+/// refused with its numbers.
+pub(super) const STM_BYTES_MAX: usize = DECODE_BYTES_MAX;
+/// Largest request of the other services of the client port, in bytes: gRPC's default.
+const REQUEST_BYTES_MAX: usize = 4 << 20;
+/// Largest request that is counted on a thread of the runtime, in bytes. That takes a few milliseconds at most;
+/// the largest request could delay heartbeats.
+const INLINE_BYTES_MAX: usize = 1 << 20;
+
+/// The calls of both ports, by path.
+static SCREENS: LazyLock<HashMap<String, Screen>> = LazyLock::new(screens);
+
+/// What is checked before the requests of one call are decoded.
+pub(super) struct Screen {
+    /// The name of a client's call, and the least that it needs.
+    role: Option<(&'static str, Needs)>,
+    shape: Shape,
+    bytes_max: usize,
+}
+
+/// Reads the definitions, so that no call has to wait for that.
+pub(super) fn prepare() {
+    LazyLock::force(&SCREENS);
+}
+
+/// Checks the role of a call at the client port, and has each of its messages counted.
+pub(super) fn client_call(calls: &Calls, request: Request) -> Result<Request, Status> {
+    let Some(screen) = SCREENS.get(request.uri().path()) else { return Ok(request) };
+    screen.check_role(calls, request.extensions().get())?;
+    let calls = calls.clone();
+    Ok(screen.counted(request, move |excess| limits::refusal(&calls.0, excess)))
+}
+
+/// Has each message of a call at the peer port counted.
+pub(super) fn peer_call(request: Request) -> Request {
+    let Some(screen) = SCREENS.get(request.uri().path()) else { return request };
+    screen.counted(request, |excess| Status::invalid_argument(excess.to_string()))
+}
+
+/// Checks a call inside a pipeline.
+pub(super) async fn piped_call(
+    calls: &Calls,
+    caller: Option<&Arc<Caller>>,
+    path: &str,
+    message: &Bytes,
+) -> Result<(), Status> {
+    let Some(screen) = SCREENS.get(path) else { return Ok(()) };
+    screen.check_role(calls, caller)?;
+    screen.count(message, &|excess| limits::refusal(&calls.0, excess)).await
+}
+
+impl Screen {
+    fn check_role(&self, calls: &Calls, caller: Option<&Arc<Caller>>) -> Result<(), Status> {
+        // Only the calls of a secured node have a caller.
+        let (Some((name, needs)), Some(caller)) = (self.role, caller) else { return Ok(()) };
+        calls.admit_role(name, needs, caller)
+    }
+
+    fn counted(
+        &'static self,
+        request: Request,
+        refuse: impl Fn(&Excess) -> Status + Send + Sync + 'static,
+    ) -> Request {
+        if !self.shape.has_lists() {
+            return request;
+        }
+        request.map(|body| messages::counted(body, self, refuse))
+    }
+
+    async fn count(
+        &'static self,
+        message: &Bytes,
+        refuse: &(impl Fn(&Excess) -> Status + Sync),
+    ) -> Result<(), Status> {
+        if !self.shape.has_lists() {
+            return Ok(());
+        }
+        let found = if message.len() <= INLINE_BYTES_MAX {
+            self.shape.excess(message)
+        } else {
+            let message = message.clone();
+            // Boxed because it is rare, and would make the future of every call larger.
+            Box::pin(runtime::blocking(move || self.shape.excess(&message))).await
+        };
+        // The code that tonic uses for a request that it cannot decode.
+        let excess = found.map_err(|error| Status::internal(error.to_string()))?;
+        excess.map_or(Ok(()), |excess| Err(refuse(&excess)))
+    }
+}
+
+fn screens() -> HashMap<String, Screen> {
+    let mut roles = HashMap::new();
+    macro_rules! note_roles {
+        ($module:ident::$service:ident
+            $($name:literal $method:ident($request:ty) -> $response:ty $(, $stream:ident)?;)*) => {$(
+            let path = format!("/{}/{}", v1::$module::SERVICE_NAME, $name);
+            roles.insert(path, ($name, <$request>::least()));
+        )*};
+    }
+    holdfast_proto::for_each_service!(note_roles);
+    let mut screens = HashMap::new();
+    for set in [v1::FILE_DESCRIPTOR_SET, peer::FILE_DESCRIPTOR_SET] {
+        let set = FileDescriptorSet::decode(set).expect("it was compiled with this binary");
+        let types = count::types(&set);
+        for (file, service) in set.file.iter().flat_map(|f| f.service.iter().map(move |s| (f, s))) {
+            let name = format!("{}.{}", file.package(), service.name());
+            let bytes_max = match name.as_str() {
+                v1::stm_server::SERVICE_NAME => STM_BYTES_MAX,
+                peer::peer_server::SERVICE_NAME => MESSAGE_BYTES_MAX,
+                _ => REQUEST_BYTES_MAX,
+            };
+            for method in &service.method {
+                let path = format!("/{name}/{}", method.name());
+                let (role, shape) = (roles.get(&path), Shape::of(method.input_type(), &types));
+                screens.insert(path, Screen { role: role.copied(), shape, bytes_max });
+            }
+        }
+    }
+    screens
+}
