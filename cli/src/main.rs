@@ -5,7 +5,7 @@
 //! reaching a cluster · `status` the verdict over it · `plugin` what Buildbot's masters tell operators ·
 //! `commands` the nouns · `export_file` rows as a
 //! file · `value_file` values that people write down · `lines` and `encoding` text from elsewhere ·
-//! `serve`, `settings`, `addresses`, `config_file`, `home` and `memory` one node · `local` a cluster
+//! `serve`, `settings`, `addresses`, `config_file`, `home`, `log` and `memory` one node · `local` a cluster
 //! on this machine · `bench` how fast one is · `demo` all of it in ten seconds.
 //!
 //! Invariants: stdout carries the answer and stderr everything else; every error has a code, the
@@ -29,6 +29,7 @@ mod export_file;
 mod home;
 mod lines;
 mod local;
+mod log;
 mod memory;
 mod names;
 mod output;
@@ -65,13 +66,12 @@ fn main() -> ExitCode {
         Err(error) => return ExitCode::from(usage::report(&error, words, guessed).number()),
     };
     let output = Output { format: args.output };
-    let exit = match commands::run(&args.command, output) {
-        Ok(exit) => exit,
-        Err(failure) => {
-            output.failure(&failure);
-            failure.code.exit()
-        }
-    };
+    let outcome = commands::run(&args.command, output);
+    let exit = outcome.as_ref().map_or_else(|failure| failure.code.exit(), |exit| *exit);
+    log::finish(exit);
+    if let Err(failure) = outcome {
+        output.failure(&failure);
+    }
     ExitCode::from(exit.number())
 }
 
@@ -80,6 +80,7 @@ fn end_on_panic(output: Output) {
     panic::set_hook(Box::new(move |found| {
         let place = found.location().map(ToString::to_string).unwrap_or_default();
         let what = found.payload_as_str().unwrap_or("it panicked");
+        log::finish(Exit::Bug);
         output.failure(&Failure::bug(what).cause(format!("at {place}")));
         process::exit(Exit::Bug.number().into());
     }));

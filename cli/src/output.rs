@@ -196,9 +196,12 @@ pub(crate) fn print_line(text: &str) {
     leave_if_reader_is_gone(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
 }
 
-/// Ends the run quietly if whoever read our answer has gone away, as `head` does.
+/// Ends the run quietly if whoever read our answer has gone away, as `head` does. A node goes on.
 fn leave_if_reader_is_gone(written: io::Result<()>) {
     if let Err(error) = written {
+        if crate::log::is_node() {
+            return tracing::warn!("cannot write to standard output: {error}");
+        }
         let gone = error.kind() == io::ErrorKind::BrokenPipe;
         process::exit(if gone { 0 } else { 9 });
     }

@@ -1,23 +1,18 @@
 //! `holdfast serve`: one node in the foreground.
 //!
 //! Settings come from flags, then the environment, then the configuration file, then the default.
-//! The node logs to stderr: our own crates from INFO on, libraries from WARN on, openraft from
-//! ERROR on because it warns of a node that is away twenty times a second, unless `HOLDFAST_LOG`
-//! says otherwise. SIGTERM and SIGINT stop it in good order; a second one at once.
+//! SIGTERM and SIGINT stop the node in good order; a second one at once.
 
 use std::env;
-use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_node::config::{Config, LogFormat, Start};
+use holdfast_node::config::{Config, Start};
 use holdfast_node::{Access, Protection, ServeError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, Metadata};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 
 use crate::addresses;
 use crate::args::ServeArgs;
@@ -26,11 +21,10 @@ use crate::config_file::{self, ConfigFile};
 use crate::endpoints;
 use crate::errors::{Failure, Outcome};
 use crate::home;
+use crate::log;
 use crate::memory;
 use crate::output::Output;
 
-/// What is logged unless `HOLDFAST_LOG` says otherwise.
-const LOG_DEFAULT: &str = "warn,openraft=error,holdfast=info";
 /// How long threads that still block are waited for once the node has stopped.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
 /// With fewer file descriptors a site of a few hundred clients comes near the limit of connections.
@@ -41,6 +35,7 @@ static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
 /// Runs a node until it is told to stop.
 pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
+    log::become_node();
     let mut access = Access::default();
     if args.secure {
         access.protection = Protection::Secured;
@@ -50,7 +45,11 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
     // Not after `holdfast form`: the output of a service goes to a log.
     if args.form {
         access.on_formed = Some(Box::new(move |admin, lines| {
-            crate::commands::invite::print_first(admin, lines, output)
+            let (admin, lines) = (admin.to_owned(), lines.to_vec());
+            // Not on a thread of the runtime: stdout may be a full pipe.
+            std::thread::spawn(move || {
+                crate::commands::invite::print_first(&admin, &lines, output)
+            });
         }));
     }
     run_with(args, config_file::of(args.config.as_deref())?, access)
@@ -58,14 +57,16 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
 
 /// As [`run`], with the configuration file and the way into the cluster given.
 pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -> Outcome<Exit> {
+    log::become_node();
     if args.own_session {
         // Fails only if we lead a session already, which is what we want.
         let _leads = rustix::process::setsid();
     }
     access.new_admin = args.new_admin;
     let config = settle(args, file)?;
-    start_log(config.log_format)?;
-    if let Err(error) = memory::give_back() {
+    let given_back = memory::give_back();
+    log::start(config.log_format, is_part_of_stopping)?;
+    if let Err(error) = given_back {
         tracing::warn!(%error, "unused memory is not returned to the system");
     }
     raise_descriptor_limit();
@@ -187,23 +188,6 @@ fn default_data_dir() -> Outcome<PathBuf> {
                 .cause("none of STATE_DIRECTORY, XDG_DATA_HOME and HOME holds an absolute path")
                 .help("name one: --data-dir DIR")
         })
-}
-
-fn start_log(format: LogFormat) -> Outcome<()> {
-    let wanted = env::var("HOLDFAST_LOG").unwrap_or_else(|_| LOG_DEFAULT.to_owned());
-    let filter = EnvFilter::try_new(&wanted).map_err(|error| {
-        Failure::new(Code::BadConfig, format!("HOLDFAST_LOG is {wanted:?}"))
-            .cause(error.to_string())
-            .help(format!("write levels by crate, such as {LOG_DEFAULT}"))
-    })?;
-    let colours = std::io::stderr().is_terminal() && env::var_os("NO_COLOR").is_none();
-    let writer = std::io::stderr.with_filter(|event| !is_part_of_stopping(event));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
-    match format {
-        LogFormat::Text => log.with_ansi(colours).with_target(false).init(),
-        LogFormat::Json => log.json().flatten_event(true).with_current_span(false).init(),
-    }
-    Ok(())
 }
 
 /// openraft reports an error for each append that arrives after it has stopped. The node itself logs failures of
