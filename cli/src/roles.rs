@@ -25,7 +25,7 @@ pub(crate) const fn of_member(is_leader: bool, is_voter: bool) -> &'static str {
 /// "One node can fail." or, with `more` = " more", "One more node can fail."
 pub(crate) fn can_fail(count: usize, more: &str) -> String {
     let number = match count {
-        0 => "No".to_owned(),
+        0 => return "No spare: one failure can stop writes.".to_owned(),
         1 => "One".to_owned(),
         2 => "Two".to_owned(),
         3 => "Three".to_owned(),
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn sentences() {
-        assert_eq!(can_fail(0, ""), "No node can fail.");
+        assert_eq!(can_fail(0, ""), "No spare: one failure can stop writes.");
         assert_eq!(can_fail(1, ""), "One node can fail.");
         assert_eq!(can_fail(1, " more"), "One more node can fail.");
         assert_eq!(can_fail(2, " more"), "Two more nodes can fail.");

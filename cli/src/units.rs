@@ -44,6 +44,19 @@ pub(crate) fn measured(duration: Duration) -> String {
     format!("{} ms", duration.as_millis())
 }
 
+/// A round trip or a sync, which may take less than a millisecond: `0.3 ms`, `160 ms`.
+pub(crate) fn fine(duration: Duration) -> String {
+    match fine_millis(duration) {
+        ms if ms < 9.95 => format!("{ms:.1} ms"),
+        ms => format!("{ms:.0} ms"),
+    }
+}
+
+/// The same for JSON, to the microsecond.
+pub(crate) fn fine_millis(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1000.0
+}
+
 /// Milliseconds of a measured duration, as JSON shows them.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)

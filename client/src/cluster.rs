@@ -153,6 +153,17 @@ impl Cluster {
         Ok(NodeStatus::from(response))
     }
 
+    /// Asks the node at this address to judge the whole cluster, from reports that it gathers from the other
+    /// nodes. Needs no quorum. Asks once, like [`Cluster::status`].
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] with the reason why it did not answer; refused as `UNIMPLEMENTED` by a release
+    /// before 0.3.
+    pub async fn health(&self, endpoint: &str) -> Result<proto::ClusterHealth, Error> {
+        let response = self.client.ask(endpoint, proto::GetHealthRequest {}).await?;
+        Ok(response.health.unwrap_or_default())
+    }
+
     /// Lists the members. Linearizable, so it needs a quorum.
     ///
     /// # Errors
@@ -278,6 +289,8 @@ numbered! {
     StatusRequest {}
     StatusResponse { ; members }
     Member { node_id: Node }
+    GetHealthRequest {}
+    GetHealthResponse {}
     ListMembersRequest {}
     ListMembersResponse { ; members }
     JoinRequest {}

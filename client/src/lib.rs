@@ -83,6 +83,13 @@ mod trust;
 mod unity;
 mod watch;
 
+/// The messages of [`Cluster::health`].
+pub mod health {
+    pub use holdfast_proto::v1::{
+        BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Verdict,
+    };
+}
+
 pub use backups::{Backup, BackupPart, Backups};
 pub use boottime::BootTime;
 pub use change_sources::{Awaited, ChangeSource, ChangeSources, Claimant, Claimed, Fence};

@@ -78,7 +78,12 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     })
     .await?;
     report("not ready after the leader was killed", format!("{} ms", lost.elapsed().as_millis()));
-    let reasons = ["no contact with the leader, n", "no leader is known in term "];
+    // With long election timeouts, its calls fail before the silence counts.
+    let reasons = [
+        "no contact with the leader, n",
+        "no leader is known in term ",
+        "this node hears the leader, n",
+    ];
     let begins = |reason: &&str| page.body.starts_with(&format!("not ready: {reason}"));
     ensure!(reasons.iter().any(begins), "{page:?}");
     let alive = http::get(&cluster.endpoint(left), "/livez").await?;

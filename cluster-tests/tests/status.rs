@@ -17,7 +17,7 @@ const STATUS_MAX: Duration = Duration::from_secs(1);
 
 /// Runs a command until its verdict on the nodes is as expected. A timed run allows one look only.
 ///
-/// `holdfast status` gives each node 700 ms, so on a busy machine it may miss a node that runs.
+/// `holdfast status` gives a near node 850 ms, so on a busy machine it may miss a node that runs.
 pub(crate) fn verdict(
     status: impl Fn() -> anyhow::Result<Ended>,
     is_expected: impl Fn(&Ended) -> bool,
@@ -32,19 +32,21 @@ pub(crate) fn verdict(
     }
 }
 
-/// The last backup had 100 ms to arrive, and the security was asked at the node's own address.
+/// A caller that is 300 ms away needs 900 ms for TCP, TLS and its first call. The proxy delays only the last two.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_is_complete_through_a_slow_proxy() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options { hide_endpoints: true, ..Options::default() }).await?;
+    let options = Options { hide_endpoints: true, secured: true, ..Options::default() };
+    let cluster = Cluster::start(1, options).await?;
     cluster.succeed(&["backup", &cluster.dir().join("backup").to_string_lossy()])?;
     let proxy = Proxy::start(&cluster.endpoint(0)).await?;
-    proxy.down(Flow::Delay(Duration::from_millis(120)));
+    proxy.down(Flow::Delay(Duration::from_millis(450)));
     let args = ["status", "-o", "json", "--endpoints", &proxy.address()];
     let is_complete = |ended: &Ended| {
         let status: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
-        status["security"] == "loopback" && status["last_backup_unix_ms"].is_string()
+        (status["verdict"] == "healthy" && status["can_lose"] == 0)
+            && (status["security"] == "secured" && status["last_backup_unix_ms"].is_string())
     };
-    verdict(|| serve_until_end(&args, &[], HANG), is_complete)?;
+    verdict(|| cluster.command(&args), is_complete)?;
     cluster.finish().await
 }
 

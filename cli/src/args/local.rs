@@ -91,7 +91,7 @@ pub(crate) enum LocalVerb {
         /// n2, or leader
         node: NodeRef,
     },
-    /// Restart all nodes with this program, one at a time and each when the cluster is healthy
+    /// Restart all nodes with this program, one at a time and each when the cluster can spare it
     Roll {
         /// How long to wait for the cluster to be healthy, at each step
         #[arg(long, default_value = "60s", value_parser = parse_duration)]

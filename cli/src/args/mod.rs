@@ -45,6 +45,12 @@ pub(crate) use trust::{
 /// How long a command tries if it is not told.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+const DOCTOR_EXITS: &str = "\
+Exit codes:
+  0    healthy, and no check warns
+  1    healthy, but a check warns
+  Otherwise as holdfast status: 6 degraded, 4 no quorum, 3 no node answered, 8 two clusters";
+
 /// Replicated state and exclusive ownership for a handful of machines.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast", version, disable_help_subcommand = true, after_help = EXIT_TABLE)]
@@ -83,6 +89,9 @@ pub(crate) enum Command {
     Config(ConfigArgs),
     /// Show whether the cluster is healthy
     Status(StatusArgs),
+    /// Check links, disks, versions, settings and the backup, and say what to mend
+    #[command(after_help = DOCTOR_EXITS)]
+    Doctor(ClusterArgs),
     /// List, invite, remove and replace members, move the leadership
     Members(MembersArgs),
     /// Add, list and remove the credentials of a secured cluster
@@ -171,8 +180,9 @@ pub(crate) struct CallArgs {
     /// How long to try [default: 10s, but 500ms if nothing listens at any endpoint]
     #[arg(long, global = true, env = "HOLDFAST_TIMEOUT", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
-    /// Namespace
-    #[arg(long, global = true, env = "HOLDFAST_NAMESPACE", default_value = "default")]
+    /// Namespace [default: the only one of the credential, else default]
+    #[arg(long, global = true, env = "HOLDFAST_NAMESPACE", default_value = "")]
+    #[arg(hide_default_value = true)]
     pub(crate) namespace: String,
 }
 

@@ -19,8 +19,9 @@ pub(crate) struct StatusArgs {
     /// Refresh every second
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// Namespace of the Buildbot masters and polls that are shown
-    #[arg(long, env = "HOLDFAST_NAMESPACE", default_value = "default")]
+    /// Namespace of the Buildbot masters and polls that are shown [default: the only one of the
+    /// credential, else default]
+    #[arg(long, env = "HOLDFAST_NAMESPACE", default_value = "", hide_default_value = true)]
     pub(crate) namespace: String,
 }
 

@@ -15,8 +15,9 @@ use crate::errors::{Failure, Outcome};
 use crate::local::signals;
 use crate::names::{NodeRef, node_name};
 use crate::output::{Output, table};
-use crate::probe::{NODE_WITHIN, NodeStatus, Probe, leader};
+use crate::probe::{NODE_WITHIN, Probe};
 use crate::roles;
+use crate::status::{Assessment, NodeView, State, look};
 use crate::units::human;
 
 /// Carries out `holdfast members …`.
@@ -55,20 +56,21 @@ async fn list(
         true => connection.call(cluster.members_local()).await?,
         false => connection.call(cluster.members()).await?,
     };
-    // Each node knows best how far it is; the leader's view stands in for those that are away.
-    let seen = Probe::new(endpoints).answering().await;
+    let seen = look(&Probe::new(endpoints)).await;
     let mut rows = table(&["NODE", "ROLE", "VOTER", "ADDRESS", "APPLIED", "SILENT"]);
     for member in &members.members {
-        let silent = match is_silent(member, &seen) {
-            true => silent_of(member, &seen).map_or("yes".to_owned(), human),
-            false => "-".to_owned(),
+        let node = seen.node(member.node_id);
+        let silent = match node {
+            Some(node) if node.state != State::Silent => "-".to_owned(),
+            Some(NodeView { silent: Some(silent), .. }) => human(*silent),
+            Some(_) | None => "yes".to_owned(),
         };
         rows.add_row([
             node_name(member.node_id),
             role(&members, member).to_owned(),
             if member.voter { "yes" } else { "no" }.to_owned(),
             member.client_endpoint.clone(),
-            applied(member, &seen).to_string(),
+            node.and_then(applied).map_or("-".to_owned(), |index| index.to_string()),
             silent,
         ]);
     }
@@ -83,35 +85,28 @@ fn role(members: &Members, member: &Member) -> &'static str {
     roles::of_member(leads, member.voter)
 }
 
-fn is_silent(member: &Member, seen: &[NodeStatus]) -> bool {
-    !seen.iter().any(|status| status.header.node_id == member.node_id)
+/// What a node has told the caller or another node; `None` if it answers neither.
+fn applied(node: &NodeView) -> Option<u64> {
+    let reported = node.report.as_ref().map(|report| report.applied_index);
+    node.status.as_ref().map(|status| status.applied_index).or(reported)
 }
 
-fn applied(member: &Member, seen: &[NodeStatus]) -> u64 {
-    let own = seen.iter().find(|status| status.header.node_id == member.node_id);
-    own.map_or_else(|| known(member, seen).matched_index, |status| status.applied_index)
-}
-
-fn silent_of(member: &Member, seen: &[NodeStatus]) -> Option<Duration> {
-    known(member, seen).silent
-}
-
-/// The member as the leader knows it.
-fn known<'a>(member: &'a Member, seen: &'a [NodeStatus]) -> &'a Member {
-    leader(seen)
-        .and_then(|status| status.members.iter().find(|m| m.node_id == member.node_id))
-        .unwrap_or(member)
-}
-
-fn row(members: &Members, member: &Member, seen: &[NodeStatus]) -> Value {
+fn row(members: &Members, member: &Member, seen: &Assessment) -> Value {
+    let node = seen.node(member.node_id);
+    let applied = node.and_then(applied);
+    // Scripts expect a number: what the leader knows the node to have, or else 0.
+    let known = seen.reference.iter().flat_map(|status| &status.members);
+    let matched = known.filter(|m| m.node_id == member.node_id).map(|m| m.matched_index).max();
     json!({
         "node": node_name(member.node_id),
         "role": role(members, member),
         "voter": member.voter,
         "address": member.client_endpoint,
         "peer_address": member.peer_endpoint,
-        "applied": applied(member, seen).to_string(),
-        "answers": !is_silent(member, seen),
+        "applied": applied.or(matched).unwrap_or(0).to_string(),
+        "applied_known": applied.is_some(),
+        "answers": node.is_some_and(|node| node.status.is_some()),
+        "state": node.map_or(State::Silent, |node| node.state).name(),
     })
 }
 
@@ -181,8 +176,8 @@ async fn replace(
     let members = connection.call(connection.client.cluster().members()).await?;
     let dead = find(&members, node)?;
     let name = node_name(dead.node_id);
-    let seen = Probe::new(std::slice::from_ref(&dead.client_endpoint)).answering().await;
-    if !is_silent(dead, &seen) {
+    let seen = look(&Probe::new(&connection.client.endpoints())).await;
+    if seen.node(dead.node_id).is_some_and(NodeView::runs) {
         return Err(Failure::new(Code::Refused, format!("{name} is alive")).help(format!(
             "join the new machine first, and then run holdfast members remove {name}"
         )));
@@ -258,8 +253,8 @@ async fn lead(
     connection.call(connection.client.cluster().move_lead(to)).await?;
     let probe = Probe::new(endpoints);
     loop {
-        let seen = probe.answering().await;
-        let now = leader(&seen).map(|status| (status.header.node_id, status.header.term));
+        let seen = look(&probe).await;
+        let now = seen.leader.map(|id| (id, seen.term));
         if let Some((id, term)) = now
             && to.map_or(id != before, |to| to == id)
         {
@@ -284,22 +279,27 @@ async fn lead(
 mod tests {
     //! The rows that scripts read.
     use super::*;
-    use crate::testing::{member, node_status};
+    use crate::status::testing::Scene;
 
     #[test]
     fn rows_have_node_role_voter_address_and_applied() {
-        let all: Vec<Member> = vec![member(1, true), member(2, true), member(3, false)];
-        let status = node_status(2, 2, &all);
-        let members = Members { header: status.header.clone(), members: status.members.clone() };
-        let seen = [status];
+        let mut scene = Scene { reached: vec![2, 3], ..Scene::healthy() };
+        scene.report(1).applied_index = 49;
+        scene.kill(3);
+        let seen = scene.assess();
+        let status = seen.reference.clone().unwrap();
+        let mut members = Members { header: status.header, members: status.members };
+        members.members[2].voter = false;
         let row = |i: usize| row(&members, &members.members[i], &seen);
         assert_eq!(
             row(1).to_string(),
-            "{\"address\":\"127.0.0.1:7490\",\"answers\":true,\"applied\":\"50\",\"node\":\"n2\",\
-             \"peer_address\":\"127.0.0.1:7491\",\"role\":\"leader\",\"voter\":true}"
+            "{\"address\":\"127.0.0.1:7490\",\"answers\":true,\"applied\":\"50\",\
+             \"applied_known\":true,\"node\":\"n2\",\"peer_address\":\"127.0.0.1:7491\",\
+             \"role\":\"leader\",\"state\":\"sound\",\"voter\":true}"
         );
-        assert_eq!(row(0)["role"], "follower");
-        assert_eq!(row(0)["answers"], false);
-        assert_eq!(row(2)["role"], "learner");
+        let some =
+            |i| json!(["role", "answers", "applied", "applied_known"].map(|f| row(i)[f].clone()));
+        assert_eq!(some(0), json!(["follower", false, "49", true]));
+        assert_eq!(some(2), json!(["learner", false, "0", false]));
     }
 }

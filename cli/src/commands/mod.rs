@@ -5,6 +5,7 @@ mod buildbot_sql;
 pub(crate) mod changesource;
 pub(crate) mod clients;
 pub(crate) mod config;
+mod doctor;
 mod exclusive;
 pub(crate) mod form;
 mod group;
@@ -65,6 +66,7 @@ pub(crate) fn run(command: &Command, output: Output) -> Outcome<Exit> {
         Command::Local(args) => wait(local::run(args, output)),
         Command::Demo(args) => wait(demo::run(args, output)),
         Command::Status(args) => wait(status::run(args, output)),
+        Command::Doctor(args) => wait(doctor::run(args, output)),
         Command::Members(args) => wait(members::run(args, output)),
         Command::Clients(args) => wait(clients::run(args, output)),
         Command::Trust(args) => wait(trust::run(args, output)),

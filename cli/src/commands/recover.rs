@@ -101,9 +101,15 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
             .help("join the new cluster with an empty directory"));
     }
     answers.retain(|status| status.header.cluster_id == best.cluster_id && status.ready);
-    let Some(leader) = leader(&answers) else { return Ok(()) };
+    let leader = match leader(&answers) {
+        Some(leader) => Some(leader.header.node_id),
+        None if answers.is_empty() => None,
+        // A follower is ready, so only this machine may be unable to reach the leader.
+        None => crate::status::look(&probe).await.leader,
+    };
+    let Some(leader) = leader else { return Ok(()) };
     Err(Failure::new(Code::ClusterExists, "the cluster still works, and needs no recovery")
-        .cause(format!("{} leads it, with a majority", node_name(leader.header.node_id)))
+        .cause(format!("{} leads it, with a majority", node_name(leader)))
         .help("start this node again, or replace dead nodes with holdfast members replace"))
 }
 

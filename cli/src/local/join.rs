@@ -16,9 +16,10 @@ use crate::codes::Code;
 use crate::errors::{Failure, Outcome};
 use crate::names::node_name;
 use crate::output::Output;
-use crate::probe::{self, NodeStatus, Probe};
+use crate::probe::Probe;
 use crate::progress::Progress;
 use crate::roles::can_fail;
+use crate::status::look;
 use crate::units::{human, millis};
 
 /// Adds a node and waits until it votes and has caught up.
@@ -32,9 +33,7 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     let joined = async {
         wait.until_votes(id).await?;
         let revision = ready::write(&cluster.endpoints(), deadline).await?;
-        wait.until_applied(id, revision).await?;
-        // All of them, for the count of those that can still fail.
-        Ok(wait.probe.answering().await)
+        wait.until_applied(id, revision).await
     };
     let seen = match joined.await {
         Ok(seen) => seen,
@@ -46,8 +45,9 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     drop(waiting);
     note_joined(places, id).await?;
     let line = NodeLine::of(cluster.node(id)?, &seen);
-    let (answering, voters) = count(&seen);
-    let can_lose = answering.saturating_sub(voters / 2 + 1);
+    let status = look(&wait.probe).await;
+    let (answering, voters, can_lose) =
+        (status.voters_answering(), status.voters().count(), status.can_lose);
     let took = begin.elapsed();
     let text = format!(
         "{}\nJoined in {}: {} caught up and votes, {answering} of {voters} voters. {}\n\n  Look    \
@@ -70,13 +70,6 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
         })
     });
     Ok(())
-}
-
-/// How many voters answer, and how many there are.
-fn count(seen: &[NodeStatus]) -> (usize, usize) {
-    let voters = probe::leader(seen).map(ready::voters).unwrap_or_default();
-    let answering = seen.iter().filter(|s| voters.contains(&s.header.node_id)).count();
-    (answering, voters.len())
 }
 
 /// Starts the new node behind the last one.

@@ -191,7 +191,7 @@ Ready in 1.3 s: a write committed on 3 of 3 nodes. One node can fail.
         );
         assert_eq!(
             one.sentence(),
-            "Ready in 1.3 s: a write committed on 1 of 1 node. No node can fail."
+            "Ready in 1.3 s: a write committed on 1 of 1 node. No spare: one failure can stop writes."
         );
     }
 }

@@ -92,8 +92,9 @@ async fn maintain(site: &Site, load: &Load) -> anyhow::Result<()> {
     for machine in &site.machines()[2..] {
         ensure!(machine.stop().await?.success());
         machine.serve(&[])?;
-        let is_healthy = async || try_run(&["status"]).ok().filter(|ended| ended.code == Some(0));
-        wait_for("the cluster is healthy", HANG, is_healthy).await?;
+        let is_safe = |said: &String| said.starts_with("Healthy. One more node can fail.");
+        let has_spare = async || try_run(&["status"]).ok().map(|it| it.stdout).filter(is_safe);
+        wait_for("the cluster has a spare", HANG, has_spare).await?;
         load.go_on().await?;
     }
     Ok(())

@@ -99,6 +99,13 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 let is_new = version == env!("CARGO_PKG_VERSION");
                 ensure!(is_new == (machine.number() <= number), "{machine} runs {version}");
             }
+            // What the guide waits for, whichever release leads.
+            let first = site.machine(1);
+            let has_spare = async || {
+                let said = first.holdfast(&["status", "--endpoints", &first.endpoint()]).ok()?;
+                said.stdout.starts_with("Healthy. One more node can fail.").then_some(())
+            };
+            wait_for("status says that the next node may stop", HANG, has_spare).await?;
         }
         let (written, _) = load.end().await?;
         report(

@@ -1,0 +1,177 @@
+//! `holdfast doctor`: the checks that an operator would make, each finding with its remedy.
+//!
+//! It exits as `status` does, except with 1 if the cluster is healthy and a check warns. Notes change nothing.
+
+mod checks;
+mod remedies;
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use holdfast_proto::v1::Security;
+use indicatif::BinaryBytes;
+use serde_json::{Value, json};
+
+use super::status::{last_backup, security};
+use crate::args::ClusterArgs;
+use crate::codes::{Code, Exit};
+use crate::errors::Outcome;
+use crate::names::node_name;
+use crate::output::{Output, one_line, table, table_text};
+use crate::probe::Probe;
+use crate::roles::{self, counted};
+use crate::status::{self, Assessment, NodeView, Verdict};
+use crate::units::{fine, fine_millis, human, millis};
+use crate::{connect, endpoints};
+
+/// All that the checks look at.
+#[derive(Debug)]
+struct Facts {
+    cluster: Assessment,
+    security: Security,
+    backup: Backup,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Backup {
+    /// No node told it in time.
+    Unknown,
+    Never,
+    Age(Duration),
+}
+
+/// How much a finding matters; the worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    /// The cluster is not healthy because of it.
+    Problem,
+    /// It puts the cluster or its data at risk.
+    Warning,
+    /// It may be intended.
+    Note,
+}
+
+#[derive(Debug)]
+struct Finding {
+    level: Level,
+    /// A stable name for scripts.
+    check: &'static str,
+    what: String,
+    help: String,
+}
+
+/// Makes all checks, and prints what they find.
+pub(crate) async fn run(args: &ClusterArgs, output: Output) -> Outcome<Exit> {
+    let (began, probe) = (Instant::now(), Probe::new(&endpoints::resolve(args)?));
+    let cluster = status::look(&probe).await;
+    if let Some(refusal) = probe.refusal().filter(|_| cluster.verdict == Verdict::Unreachable) {
+        return Err(connect::failure(refusal));
+    }
+    if let Some(failure) = cluster.failure().filter(|failure| failure.code != Code::NoQuorum) {
+        return Err(failure);
+    }
+    let (security, backup) =
+        tokio::join!(security(&probe, &cluster), last_backup(&probe, &cluster));
+    let age = |unix_ms| (UNIX_EPOCH + Duration::from_millis(unix_ms)).elapsed().unwrap_or_default();
+    let backup = match backup {
+        Ok(Some(unix_ms)) => Backup::Age(age(unix_ms)),
+        Ok(None) => Backup::Never,
+        Err(_) => Backup::Unknown,
+    };
+    let facts = Facts { cluster, security, backup };
+    let (findings, took) = (checks::findings(&facts), began.elapsed());
+    output.answer(&text(&facts.cluster, &findings, took), || json(&facts, &findings, took));
+    Ok(exit(&facts.cluster, &findings))
+}
+
+fn exit(cluster: &Assessment, findings: &[Finding]) -> Exit {
+    let warns = findings.iter().any(|finding| finding.level != Level::Note);
+    if warns && cluster.exit() == Exit::Done { Exit::No } else { cluster.exit() }
+}
+
+impl Level {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Problem => "problem",
+            Self::Warning => "warning",
+            Self::Note => "note",
+        }
+    }
+}
+
+fn text(cluster: &Assessment, findings: &[Finding], took: Duration) -> String {
+    let mut blocks = vec![node_table(cluster)];
+    let links = cluster.links().count();
+    blocks.extend((links > 0).then(|| status::text::link_table(cluster)));
+    blocks.extend(findings.iter().map(|Finding { level, what, help, .. }| {
+        format!("{:>7}: {}\n   help: {}", level.name(), one_line(what), one_line(help))
+    }));
+    let count = |level: Level| {
+        let count = findings.iter().filter(|finding| finding.level == level).count();
+        (count > 0).then(|| counted(count, level.name()))
+    };
+    let counts: Vec<String> =
+        [Level::Problem, Level::Warning, Level::Note].into_iter().filter_map(count).collect();
+    blocks.push(format!(
+        "Checked {} and {} in {}: {}.\n{}",
+        counted(cluster.nodes.len(), "node"),
+        counted(links, "link"),
+        human(took),
+        if counts.is_empty() { "no findings".to_owned() } else { counts.join(", ") },
+        status::text::headline(cluster),
+    ));
+    blocks.join("\n\n")
+}
+
+fn node_table(cluster: &Assessment) -> String {
+    let mut rows = table(&["NODE", "ROLE", "STATE", "VERSION", "SYNC", "DATA", "DISK FREE"]);
+    let size = |bytes| BinaryBytes(bytes).to_string();
+    for node in &cluster.nodes {
+        let report = node.report.as_ref();
+        let cells = [
+            Some(node.name()),
+            Some(roles::of_member(node.id == cluster.leader, node.voter).to_owned()),
+            Some(node.state.name().to_owned()),
+            node.version().map(str::to_owned),
+            sync_time(node).map(fine),
+            report.map(|it| format!("{} of {}", size(it.state_bytes), size(it.quota_bytes))),
+            report.and_then(|it| it.disk_free_bytes).map(size),
+        ];
+        rows.add_row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
+    }
+    table_text(&rows)
+}
+
+fn sync_time(node: &NodeView) -> Option<Duration> {
+    node.report.as_ref()?.sync_us.map(Duration::from_micros)
+}
+
+fn json(facts: &Facts, findings: &[Finding], took: Duration) -> Value {
+    let cluster = &facts.cluster;
+    let node = |node: &NodeView| {
+        let (mut json, report) = (status::json::node(node), node.report.as_ref());
+        json["sync_ms"] = json!(sync_time(node).map(fine_millis));
+        json["state_bytes"] = json!(report.map(|it| it.state_bytes.to_string()));
+        json["quota_bytes"] = json!(report.map(|it| it.quota_bytes.to_string()));
+        json["disk_free_bytes"] =
+            json!(report.and_then(|it| Some(it.disk_free_bytes?.to_string())));
+        json["settings"] = json!(report.map(|it| &it.settings));
+        json
+    };
+    let finding = |Finding { level, check, what, help }: &Finding| json!({ "level": level.name(), "check": check, "what": what, "help": help });
+    json!({
+        "schema": "holdfast.doctor/v1",
+        "verdict": cluster.verdict.name(),
+        "can_lose": cluster.can_lose,
+        "leader": cluster.leader.map(node_name),
+        "findings": findings.iter().map(finding).collect::<Vec<_>>(),
+        "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
+        "links": status::json::links(cluster),
+        "backup_age_ms": match facts.backup {
+            Backup::Age(age) => Some(millis(age)),
+            Backup::Never | Backup::Unknown => None,
+        },
+        "took_ms": millis(took),
+    })
+}

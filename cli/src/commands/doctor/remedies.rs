@@ -1,0 +1,60 @@
+//! What to do about each finding.
+
+use crate::status::NodeView;
+
+pub(super) const BACKUP: &str = "run holdfast backup FILE, and have a timer do it daily";
+pub(super) const CALLER: &str = "that is normal behind a proxy or a tunnel. Otherwise open the client \
+     port, or correct --advertise-client: clients here cannot fail over to these nodes";
+pub(super) const SETTINGS: &str = "give all nodes the same value, or the cluster behaves differently \
+     under each leader; holdfast config show --origin says where a value comes from";
+pub(super) const SLOW_DISK: &str =
+    "give the data directory a faster disk, or one that no other program keeps busy";
+pub(super) const SMALL_DISK: &str = "free or add disk space, or lower --quota-bytes on all nodes";
+pub(super) const SPARE: &str = "join nodes until there are three: see holdfast help members invite, \
+     or holdfast local join for a local cluster";
+pub(super) const TOO_FAR: &str =
+    "check the network and the load of both machines, or replace one node by a nearer one";
+pub(super) const VERSIONS: &str = "finish the upgrade, one node at a time; before each, wait until \
+     holdfast status says that one more node can fail";
+
+/// For a node that runs, and that another one cannot reach.
+pub(super) fn link(to: &NodeView) -> String {
+    format!(
+        "let the nodes reach each other in both directions; {} is at {}. Check firewalls, routes and \
+         --advertise-peer",
+        to.name(),
+        to.peer_endpoint
+    )
+}
+
+/// For a node that answers nobody.
+pub(super) fn silent(node: &NodeView, has_quorum: bool) -> String {
+    let name = node.name();
+    let start = format!("start {name}, or check its log and the network to {}", node.peer_endpoint);
+    match has_quorum {
+        true => format!("{start}. If its disk is lost: holdfast members replace {name}"),
+        false => start,
+    }
+}
+
+pub(super) fn not_ready(node: &NodeView) -> String {
+    format!("wait, and stop no other node meanwhile. If it lasts, read the log of {}", node.name())
+}
+
+/// For an alarm, whose text begins with its name.
+pub(super) fn alarm(node: &str, text: &str) -> String {
+    match text.split(':').next().unwrap_or_default() {
+        "disk-low" => format!("free disk space on {node}; see holdfast help disk-full"),
+        "disk-slow" => format!("check the disk of {node}, and {SLOW_DISK}"),
+        "quota-near" | "quota-full" => {
+            "delete data, or raise --quota-bytes; see holdfast help quota-full".to_owned()
+        }
+        "copy-damaged" => {
+            format!(
+                "holdfast members remove {node}, and join it again with an empty data directory"
+            )
+        }
+        "diverged" => "keep the data directories of all nodes, and report this as a bug".to_owned(),
+        _ => format!("read the log of {node}; see holdfast help degraded"),
+    }
+}

@@ -1,0 +1,162 @@
+//! Each check finds its fault beyond its limit, and nothing at the limit.
+
+use holdfast_client::health::MemberState;
+
+use super::*;
+use crate::status::testing::{Scene, link};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn facts(scene: &Scene) -> Facts {
+    Facts { cluster: scene.assess(), security: Security::Secured, backup: Backup::Age(26 * HOUR) }
+}
+
+/// The exit code, and each finding as "level check: what | help".
+fn outcome(facts: &Facts) -> (u8, Vec<String>) {
+    let findings = checks::findings(facts);
+    let line =
+        |it: &Finding| format!("{} {}: {} | {}", it.level.name(), it.check, it.what, it.help);
+    (exit(&facts.cluster, &findings).number(), findings.iter().map(line).collect())
+}
+
+/// Checks the exit code, and that each finding has one of these texts, in order.
+#[track_caller]
+fn finds(change: impl FnOnce(&mut Scene), exit: u8, texts: &[&str]) {
+    let mut scene = Scene::healthy();
+    change(&mut scene);
+    let (actual, lines) = outcome(&facts(&scene));
+    assert_eq!((actual, lines.len()), (exit, texts.len()), "{lines:#?}");
+    for (line, text) in lines.iter().zip(texts) {
+        assert!(text.split('…').all(|part| line.contains(part)), "{line}\nlacks {text}");
+    }
+}
+
+/// Puts one node so far from both others.
+fn move_away(scene: &mut Scene, id: u64, round_trip_us: u64) {
+    for from in 1..=3 {
+        let links = scene.report(from).links.iter_mut();
+        for far in links.filter(|it| from == id || it.node_id == id) {
+            *far = link(far.node_id, round_trip_us);
+        }
+    }
+}
+
+#[test]
+fn a_sound_cluster_has_no_findings() {
+    finds(|_| {}, 0, &[]);
+}
+
+#[test]
+fn text_and_json_show_what_was_checked() {
+    let facts = Facts { backup: Backup::Never, ..facts(&Scene::healthy()) };
+    let (findings, took) = (checks::findings(&facts), Duration::from_millis(100));
+    let text = text(&facts.cluster, &findings, took);
+    let begin = "NODE  ROLE      STATE  VERSION  SYNC    DATA                  DISK FREE\n\
+                 n1    follower  sound  0.1.0    0.9 ms  1.00 MiB of 2.00 GiB  100.00 GiB\n";
+    let end = "n3    n2  0.3 ms      working for 60 s  -\n\n\
+               warning: the cluster knows of no backup\n   \
+               help: run holdfast backup FILE, and have a timer do it daily\n\n\
+               Checked 3 nodes and 6 links in 0.1 s: 1 warning.\nHealthy. One more node can fail.";
+    assert!(text.starts_with(begin) && text.ends_with(end), "{text}");
+    let json = json(&facts, &findings, took);
+    assert_eq!((&json["schema"], &json["can_lose"]), (&json!("holdfast.doctor/v1"), &json!(1)));
+    let (what, help) = (&findings[0].what, &findings[0].help);
+    let finding = json!({ "level": "warning", "check": "backup", "what": what, "help": help });
+    assert_eq!(json["findings"], json!([finding]));
+    assert_eq!(json["nodes"][0]["quota_bytes"], "2147483648");
+    assert_eq!(json["nodes"][0]["sync_ms"], 0.9);
+}
+
+#[test]
+fn members_that_are_not_sound() {
+    let dead =
+        "problem member: the leader cannot reach n3: connection refused | start n3…replace n3";
+    finds(|scene| scene.kill(3), 6, &[dead]);
+    finds(|scene| scene.silence(3), 6, &["n3, which answers here…n3 is at 127.0.0.1:7501"]);
+    let behind = |scene: &mut Scene| scene.set(3, MemberState::NotReady, "it is catching up");
+    finds(behind, 6, &["n3 is not ready: it is catching up | wait"]);
+    let alone =
+        ["problem quorum: …bring back n2 or n3", "n1 cannot reach n2", "n1 cannot reach n3"];
+    finds(|scene| scene.leave_alone(1), 4, &alone);
+}
+
+#[test]
+fn a_link_that_fails_in_one_direction() {
+    let cut = |scene: &mut Scene| {
+        let link = &mut scene.report(1).links[1];
+        (link.failing, link.last_error) = (true, "no answer".to_owned());
+    };
+    finds(cut, 1, &["warning link: n1 cannot reach n3 for 60 s: no answer…127.0.0.1:7501"]);
+}
+
+#[test]
+fn distance_and_a_far_leader() {
+    finds(|scene| move_away(scene, 3, 50_000), 0, &[]);
+    finds(|scene| move_away(scene, 3, 50_001), 0, &["note distance: "]);
+    finds(|scene| move_away(scene, 3, 300_000), 0, &["300 ms away…at least 3.0 s, or 7.0 s"]);
+    finds(|scene| move_away(scene, 3, 330_000), 0, &["note distance: "]);
+    finds(|scene| move_away(scene, 3, 330_001), 1, &["warning distance: …up to 300 ms"]);
+    finds(|scene| move_away(scene, 2, 50_300), 0, &["note distance: "]);
+    let far = ["warning leader: each write waits 50 ms…holdfast members lead n1", "note distance"];
+    finds(|scene| move_away(scene, 2, 50_301), 1, &far);
+}
+
+#[test]
+fn disks_that_are_slow_or_small() {
+    finds(|scene| scene.report(3).sync_us = Some(50_000), 0, &[]);
+    finds(|scene| scene.report(3).sync_us = Some(50_001), 1, &["sync: …takes 50 ms on n3"]);
+    let needed = (4 << 30) + (255 << 20);
+    finds(|scene| scene.report(3).disk_free_bytes = Some(needed), 0, &[]);
+    finds(|scene| scene.report(3).disk_free_bytes = Some(needed - 1), 1, &["warning disk: n3 "]);
+    // The leader's quota applies.
+    finds(|scene| scene.report(3).quota_bytes = u64::MAX, 0, &[]);
+    finds(|scene| scene.report(2).quota_bytes = u64::MAX, 1, &["n1 has", "n2 has", "n3 has"]);
+}
+
+#[test]
+fn releases_and_settings_that_differ() {
+    let upgraded = |scene: &mut Scene| {
+        scene.report(3).version = "0.4.0".to_owned();
+        scene.reached.pop();
+    };
+    finds(upgraded, 1, &["version: …0.1.0 on n1 and n2; 0.4.0 on n3", "note caller: …n3 ("]);
+    finds(|scene| scene.member(3).report = None, 0, &["note version: …of n3 were not checked"]);
+    let set = |name: &'static str, value: &'static str| {
+        move |scene: &mut Scene| drop(scene.report(3).settings.insert(name.into(), value.into()))
+    };
+    finds(set("heartbeat-ms", "90"), 1, &["--heartbeat-ms differs: 50 on n1 and n2; 90 on n3"]);
+    finds(set("unsafe-no-sync", "false"), 0, &[]);
+    finds(set("unsafe-no-sync", "true"), 1, &["n3 runs with --unsafe-no-sync"]);
+}
+
+#[test]
+fn each_alarm_has_its_remedy() {
+    for (name, help) in [
+        ("disk-low", "free disk space on n3"),
+        ("disk-slow", "check the disk of n3"),
+        ("quota-near", "--quota-bytes"),
+        ("quota-full", "--quota-bytes"),
+        ("copy-damaged", "members remove n3"),
+        ("diverged", "keep the data directories"),
+        ("of-a-later-release", "read the log of n3"),
+    ] {
+        let raise = |scene: &mut Scene| scene.report(3).alarms.push(format!("{name}: text"));
+        finds(raise, 6, &[&format!("problem alarm: alarm n3: {name}: text |…{help}")]);
+    }
+}
+
+#[test]
+fn two_voters_an_old_backup_and_plain_text() {
+    let shrink = |scene: &mut Scene| drop(scene.health.members.pop());
+    finds(shrink, 1, &["warning spare: with 2 voters, one failure stops writes"]);
+    let sound = || facts(&Scene::healthy());
+    let old = Backup::Age(26 * HOUR + Duration::from_secs(1));
+    for (facts, exit, begin) in [
+        (Facts { backup: old, ..sound() }, 1, "warning backup: the last backup is 26 h old"),
+        (Facts { backup: Backup::Unknown, ..sound() }, 0, "note backup: "),
+        (Facts { security: Security::Insecure, ..sound() }, 1, "warning security: "),
+    ] {
+        let (actual, lines) = outcome(&facts);
+        assert!(actual == exit && lines.len() == 1 && lines[0].starts_with(begin), "{lines:?}");
+    }
+}
