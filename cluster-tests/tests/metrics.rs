@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, bound, http};
+use holdfast_client::LockOptions;
+use holdfast_cluster_tests::{Cluster, Prometheus, bound, http};
 use holdfast_proto::v1;
 use holdfast_proto::v1::watch_client::WatchClient;
 use tonic::transport::Channel;
@@ -94,6 +95,11 @@ async fn what_is_documented_is_shown_and_nothing_else() -> anyhow::Result<()> {
             });
             ensure!(known, "{sample} has no type");
         }
+    }
+    let rules = std::fs::read_to_string(Prometheus::rules())?;
+    let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    for name in words.filter(|word| word.starts_with("holdfast_")) {
+        ensure!(documented.contains_key(name.trim_end_matches("_bucket")), "an alert uses {name}");
     }
     for (name, kind) in &documented {
         let unit = name.trim_end_matches("_total");
@@ -210,6 +216,8 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
     for (name, value) in exactly {
         ensure!(now(name)? == value, "{name} is not {value}\n{}", after.text);
     }
+    ensure!(now(r#"refusals_total{reason="UNKNOWN_OBJECT"}"#)? == 1.0, "{}", after.text);
+    ensure!(now("memory_resident_bytes")? > f64::from(1 << 20), "{}", after.text);
     ensure!(now("quota_bytes")? > now("state_bytes")?, "{}", after.text);
     ensure!(now("disk_free_bytes")? > now("disk_floor_bytes")?, "{}", after.text);
     ensure!(now("sessions")? >= 2.0, "both of ours");
@@ -223,6 +231,7 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
         ensure!(now(&format!("raft_peer_matched_index{label}"))? > 0.0);
     }
     drop(watched);
+    locks_and_a_new_leader_are_shown(&cluster, leader).await?;
     cluster
         .wait("the watch is gone", || async {
             let now = Exposition::of(&cluster, leader).await.ok()?;
@@ -230,6 +239,33 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
         })
         .await?;
     cluster.finish().await
+}
+
+async fn locks_and_a_new_leader_are_shown(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
+    let (client, heir) = (cluster.client(), (leader + 1) % 3);
+    let _held = client.locks().hold("job", &LockOptions::default()).await?;
+    let before = Exposition::of(cluster, heir).await?;
+    client.cluster().move_lead(Some(heir as u64 + 1)).await?;
+    let is_shown = async || {
+        let now = Exposition::of(cluster, heir).await.ok()?;
+        let has = |name: &str, value| now.known(name).is_ok_and(|known| known == value);
+        let rose = |name| now.since(&before, name).is_ok_and(|rose| rose >= 1.0);
+        let old = leader + 1;
+        (has("locks", 1.0)
+            && has("lock_holders", 1.0)
+            && has("lock_waiters", 0.0)
+            && has(r#"cluster_verdict{verdict="healthy"}"#, 1.0)
+            && has("cluster_can_lose", 1.0)
+            && has(&format!(r#"member_state{{node="{old}",state="sound"}}"#), 1.0)
+            && has(&format!(r#"link_failing{{node="{old}"}}"#), 0.0)
+            && now.known(&format!(r#"link_round_trip_seconds{{node="{old}"}}"#)).ok()? > 0.0
+            && rose("raft_leader_changes_total")
+            && rose("raft_elections_total"))
+        .then_some(())
+    };
+    let shown = cluster.wait("the new leader shows the lock and its election", is_shown).await;
+    let text = Exposition::of(cluster, heir).await?.text;
+    shown.context(text)
 }
 
 // On one node, whose every write waits for its own sync.

@@ -14,6 +14,9 @@ use crate::read::ReadFailed;
 /// The label `outcome`.
 pub(crate) type Outcome = [(&'static str, &'static str); 1];
 
+/// The label `reason`. Its values are constants of the program, so their number is bounded.
+pub(crate) type Reason = [(&'static str, &'static str); 1];
+
 /// Writes, by what their callers were told.
 const APPLIED: Outcome = [("outcome", "applied")];
 const REFUSED: Outcome = [("outcome", "refused")];
@@ -30,6 +33,7 @@ pub(crate) struct Measures {
     pub(crate) writes: Family<Outcome, Counter>,
     pub(crate) write_seconds: Histogram,
     pub(crate) reads: Family<Outcome, Counter>,
+    pub(crate) refusals: Family<Reason, Counter>,
 }
 
 impl Default for Measures {
@@ -39,6 +43,7 @@ impl Default for Measures {
             // Half a millisecond to 16 s: from one sync to a call that waited for an election.
             write_seconds: Histogram::new(exponential_buckets(0.0005, 2.0, 16)),
             reads: Family::default(),
+            refusals: Family::default(),
         };
         // Shown from the start, so that the first one of a kind is a step from 0.
         for outcome in [APPLIED, REFUSED, NOT_APPLIED, UNKNOWN] {
@@ -46,6 +51,9 @@ impl Default for Measures {
         }
         for outcome in [LINEARIZABLE, LOCAL, FAILED] {
             drop(measures.reads.get_or_create(&outcome));
+        }
+        for reason in ["NO_LEADER", "OVERLOADED", "UNAUTHENTICATED", "FORBIDDEN"] {
+            drop(measures.refusals.get_or_create(&[("reason", reason)]));
         }
         measures
     }
@@ -61,6 +69,11 @@ impl Measures {
         };
         self.writes.get_or_create(&outcome).inc();
         self.write_seconds.observe(took.as_secs_f64());
+    }
+
+    /// Counts a call that was refused, by the reason that its caller is told.
+    pub(crate) fn refused(&self, reason: &'static str) {
+        self.refusals.get_or_create(&[("reason", reason)]).inc();
     }
 
     pub(crate) fn read<T>(&self, read: &Result<T, ReadFailed>, local: bool) {

@@ -6,20 +6,18 @@
 //!
 //! Names are in base units: `_seconds`, `_bytes`, `_total` for what only rises.
 
+mod health;
+mod page;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_machine::{Fault, changesources, masters, objects, sessions};
+use holdfast_machine::{Fault, changesources, locks, masters, objects, sessions};
 use openraft::async_runtime::WatchReceiver as _;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeGaugeValue, EncodeMetric as _, MetricEncoder, text,
-};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::admission::AdmissionQueue;
@@ -28,6 +26,7 @@ use crate::leadership::Leader;
 use crate::members;
 use crate::node::Node;
 use crate::store::sync;
+use page::Page;
 
 /// The metrics of one node.
 pub(crate) struct Metrics {
@@ -53,6 +52,11 @@ impl Metrics {
             "reads",
             "Reads requested from this node by clients, by outcome",
             measures.reads.clone(),
+        );
+        registry.register(
+            "refusals",
+            "Calls refused by this node, by the reason that the caller was told",
+            measures.refusals.clone(),
         );
         let commits = node.log.group_commits();
         registry.register_with_unit(
@@ -94,6 +98,7 @@ impl Collector for Now {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page(encoder);
         self.node(&mut page)?;
+        health::write(&self.0, &mut page)?;
         self.raft(&mut page)?;
         self.replication(&mut page)?;
         self.writing(&mut page)?;
@@ -111,6 +116,16 @@ impl Now {
             "Version of this node, as a label",
             [([("version", env!("CARGO_PKG_VERSION").to_owned())], 1_u64)],
         )?;
+        page.bytes_by(
+            "memory_resident",
+            "Resident memory of this process",
+            resident_bytes().map(|bytes| ([], bytes)),
+        )?;
+        page.counter(
+            "log_lines_dropped",
+            "Log lines that this process could not write",
+            crate::process::log_lines_dropped(),
+        )?;
         let ready = u64::from(node.readiness().is_ok());
         page.gauge("ready", "Whether this node can serve linearizable calls", ready)
     }
@@ -123,6 +138,7 @@ impl Now {
             Leader::Me(_) => (1, node.peers.own().node_id),
             Leader::Other(id) => (0, id),
         };
+        let campaigns = node.peers.roster().candidacy.campaigns();
         let voters = node.raft.voter_ids().count();
         let learners = node.peers.roster().members().len().saturating_sub(voters);
         let metrics = node.raft.metrics();
@@ -133,6 +149,12 @@ impl Now {
         page.gauge("raft_term", "Current term of this node", lead.term)?;
         page.gauge("raft_is_leader", "Whether this node is the leader and ready for calls", leads)?;
         page.gauge("raft_leader_id", "Id of the leader known to this node; 0 if unknown", leader)?;
+        page.counter(
+            "raft_leader_changes",
+            "Leaders that this node has come to know",
+            lead.changes,
+        )?;
+        page.counter("raft_elections", "Elections in which this node has stood", campaigns)?;
         page.gauge("raft_voters", "Voters in the cluster", voters)?;
         page.gauge("raft_learners", "Non-voting members of the cluster", learners)?;
         page.gauge(
@@ -166,7 +188,7 @@ impl Now {
     fn replication(&self, page: &mut Page<'_>) -> fmt::Result {
         let node = &self.0;
         let own = node.peers.own().node_id;
-        let silent = members::silent(&node.raft);
+        let silent = members::silent(node);
         let silent = silent.into_iter().filter(|(id, _)| *id != own);
         page.gauge_in(
             "raft_peer_silence",
@@ -326,6 +348,10 @@ impl Now {
         page.gauge("changesources", "Change sources", counts.total)?;
         page.gauge("claims", "Change sources owned by a master", counts.owned)?;
         page.gauge("queue_places", "Places in the queues for change sources", counts.places)?;
+        let locks = locks::counts(&state);
+        page.gauge("locks", "Locks that are held or waited for", locks.locks)?;
+        page.gauge("lock_holders", "Slots of locks that are held", locks.held)?;
+        page.gauge("lock_waiters", "Places in the queues for locks", locks.places)?;
         page.gauge("uploads", "Uploads of stored objects that have not been cleaned up", uploads)
     }
 
@@ -338,89 +364,9 @@ impl Now {
     }
 }
 
-/// Where metrics are written to, one after the other.
-struct Page<'a>(DescriptorEncoder<'a>);
-
-/// A label's name and value.
-type Label = (&'static str, String);
-
-impl Page<'_> {
-    fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
-        ConstGauge::new(value).encode(self.begin(name, help, None, MetricType::Gauge)?)
-    }
-
-    fn bytes(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        let encoder = self.begin(name, help, Some(&Unit::Bytes), MetricType::Gauge)?;
-        ConstGauge::new(value).encode(encoder)
-    }
-
-    fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        ConstCounter::new(value).encode(self.begin(name, help, None, MetricType::Counter)?)
-    }
-
-    /// One line for each set of labels.
-    fn gauge_by<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        lines: impl IntoIterator<Item = ([Label; N], u64)>,
-    ) -> fmt::Result {
-        lines_of(self.begin(name, help, None, MetricType::Gauge)?, lines)
-    }
-
-    /// As [`Page::gauge_by`], in bytes.
-    fn bytes_by<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        lines: impl IntoIterator<Item = ([Label; N], u64)>,
-    ) -> fmt::Result {
-        lines_of(self.begin(name, help, Some(&Unit::Bytes), MetricType::Gauge)?, lines)
-    }
-
-    /// As [`Page::gauge_by`], for what only rises.
-    fn counters_by<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        lines: impl IntoIterator<Item = ([Label; N], u64)>,
-    ) -> fmt::Result {
-        let mut family = self.begin(name, help, None, MetricType::Counter)?;
-        for (labels, value) in lines {
-            ConstCounter::new(value).encode(family.encode_family(&labels)?)?;
-        }
-        Ok(())
-    }
-
-    /// As [`Page::gauge_by`], in a unit.
-    fn gauge_in<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        unit: &Unit,
-        lines: impl IntoIterator<Item = ([Label; N], f64)>,
-    ) -> fmt::Result {
-        lines_of(self.begin(name, help, Some(unit), MetricType::Gauge)?, lines)
-    }
-
-    fn begin<'s>(
-        &'s mut self,
-        name: &'s str,
-        help: &str,
-        unit: Option<&'s Unit>,
-        kind: MetricType,
-    ) -> Result<MetricEncoder<'s>, fmt::Error> {
-        // As the registry ends those that it knows.
-        self.0.encode_descriptor(name, &format!("{help}."), unit, kind)
-    }
-}
-
-fn lines_of<const N: usize, V: EncodeGaugeValue>(
-    mut family: MetricEncoder<'_>,
-    lines: impl IntoIterator<Item = ([Label; N], V)>,
-) -> fmt::Result {
-    for (labels, value) in lines {
-        ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
-    }
-    Ok(())
+/// `None` without `/proc`; see proc_pid_status(5).
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
 }

@@ -514,6 +514,23 @@ pub fn list(state: &State, namespace: &str, after: &str) -> Result<(Vec<Held>, b
     Ok((locks, false))
 }
 
+/// How much of the locks is in use, in all namespaces. Leases that have just lapsed still count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Counts {
+    /// Locks that are held or waited for.
+    pub locks: u64,
+    /// Slots that are held.
+    pub held: u64,
+    /// Places in their queues.
+    pub places: u64,
+}
+
+/// Counts the locks, their holders and their waiters.
+pub fn counts(state: &State) -> Counts {
+    let view = state.view();
+    Counts { locks: LOCKS.rows(view), held: GRANTS.rows(view), places: QUEUES.places(view) }
+}
+
 fn read(view: View<'_>, namespace: &str, name: &str, lock: Lock) -> Result<Held, Fault> {
     let mut holders = Vec::new();
     for row in GRANTS.scan(view, (namespace, name)) {

@@ -1,0 +1,149 @@
+# Alert rules for Prometheus; ../metrics.md explains them.
+# Scrape all nodes of a cluster in one job, whose name begins with "holdfast".
+groups:
+  - name: holdfast-cluster
+    rules:
+      - alert: HoldfastDown
+        expr: max by (job) (up{job=~"holdfast.*"}) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: No node of {{ $labels.job }} answers Prometheus.
+          help: Run holdfast doctor. If the cluster is healthy, check the scrape job and its token.
+
+      # One node that is cut off also finds no quorum, so all nodes must agree.
+      - alert: HoldfastNoQuorum
+        expr: min by (job) (holdfast_cluster_verdict{verdict="no-quorum"}) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} cannot commit writes."
+          help: Run holdfast doctor, and bring back the nodes that it names.
+
+      # A node without a quorum sees the others as silent, so its view does not count here.
+      - alert: HoldfastMemberSilent
+        expr: |
+          max by (job, node) (
+            holdfast_member_state{state="silent"}
+            unless on (job, instance) holdfast_cluster_verdict{verdict="no-quorum"} == 1
+          ) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: n{{ $labels.node }} of {{ $labels.job }} does not answer the leader.
+          help: Start the node, or check the network to its peer port.
+
+      - alert: HoldfastMemberNotReady
+        expr: |
+          max by (job, node) (
+            holdfast_member_state{state="not-ready"}
+            unless on (job, instance) holdfast_cluster_verdict{verdict="no-quorum"} == 1
+          ) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: n{{ $labels.node }} of {{ $labels.job }} answers, but has not caught up or cannot reach the leader.
+          help: Read /readyz and the log of that node.
+
+      - alert: HoldfastNoSpare
+        expr: |
+          max by (job) (
+            holdfast_cluster_can_lose
+            unless on (job, instance) holdfast_cluster_verdict{verdict="no-quorum"} == 1
+          ) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: One failure can stop the writes of {{ $labels.job }}.
+          help: Stop no node. Mend what holdfast doctor finds, or join nodes until there are three.
+
+      - alert: HoldfastLinkBroken
+        expr: max by (job, from, to) (holdfast_cluster_broken_link) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: n{{ $labels.from }} of {{ $labels.job }} cannot reach n{{ $labels.to }}, although the leader can.
+          help: Check firewalls and routes. These two nodes cannot elect a leader together.
+
+      - alert: HoldfastLinkTooLong
+        expr: holdfast_link_round_trip_seconds > 0.33
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The round trip from {{ $labels.instance }} to n{{ $labels.node }} is above the supported 300 ms.
+          help: Check the network and the load of both machines.
+
+      # A rolling restart moves the lead up to once for each node.
+      - alert: HoldfastFrequentLeaderChanges
+        expr: max by (job) (increase(holdfast_raft_leader_changes_total[15m])) > 6
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The leader of {{ $labels.job }} keeps changing.
+          help: Run holdfast doctor, and look for slow disks, overloaded machines and failing links.
+
+      - alert: HoldfastBackupMissing
+        expr: time() - max by (job) (holdfast_last_backup_timestamp_seconds) > 26 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had no backup for more than a day."
+          help: Run holdfast backup FILE, and check its timer.
+
+  - name: holdfast-node
+    rules:
+      - alert: HoldfastScrapeFailing
+        expr: up{job=~"holdfast.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus."
+          help: Start the node. If it runs, check the way to its client port.
+
+      - alert: HoldfastAlarm
+        expr: holdfast_alarm == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} raises the alarm {{ $labels.name }}."
+          help: Run holdfast doctor for the remedy.
+
+      - alert: HoldfastDiskNearFloor
+        expr: holdfast_disk_free_bytes < 2 * holdfast_disk_floor_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of {{ $labels.instance }} is nearly full.
+          help: Free disk space, before the cluster refuses new data.
+
+      - alert: HoldfastSlowSyncs
+        expr: histogram_quantile(0.99, rate(holdfast_log_sync_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Syncs of the log on {{ $labels.instance }} take more than 100 ms.
+          help: Give the data directory a faster disk, or one that no other program keeps busy.
+
+      - alert: HoldfastUnknownOutcomes
+        expr: increase(holdfast_writes_total{outcome="unknown"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Writes at {{ $labels.instance }} keep ending without an answer.
+          help: Run holdfast doctor, and compare the clients' timeouts with the duration of writes.
+
+      - alert: HoldfastOverloaded
+        expr: increase(holdfast_refusals_total{reason="OVERLOADED"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing calls because too many are waiting."
+          help: See holdfast help overloaded.
+
+      - alert: HoldfastLogLinesDropped
+        expr: increase(holdfast_log_lines_dropped_total[5m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its log."
+          help: Check the program that reads the standard error of the node.

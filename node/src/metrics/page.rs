@@ -1,0 +1,103 @@
+//! Writes values that are read at the moment of a scrape.
+
+use std::fmt;
+
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeGaugeValue, EncodeMetric as _, MetricEncoder,
+};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Unit;
+
+/// Where metrics are written to, one after the other.
+pub(super) struct Page<'a>(pub(super) DescriptorEncoder<'a>);
+
+/// A label's name and value.
+type Label = (&'static str, String);
+
+impl Page<'_> {
+    pub(super) fn gauge(
+        &mut self,
+        name: &str,
+        help: &str,
+        value: impl EncodeGaugeValue,
+    ) -> fmt::Result {
+        ConstGauge::new(value).encode(self.begin(name, help, None, MetricType::Gauge)?)
+    }
+
+    pub(super) fn bytes(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        let encoder = self.begin(name, help, Some(&Unit::Bytes), MetricType::Gauge)?;
+        ConstGauge::new(value).encode(encoder)
+    }
+
+    pub(super) fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        ConstCounter::new(value).encode(self.begin(name, help, None, MetricType::Counter)?)
+    }
+
+    /// One line for each set of labels.
+    pub(super) fn gauge_by<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        lines: impl IntoIterator<Item = ([Label; N], u64)>,
+    ) -> fmt::Result {
+        lines_of(self.begin(name, help, None, MetricType::Gauge)?, lines)
+    }
+
+    /// As [`Page::gauge_by`], in bytes.
+    pub(super) fn bytes_by<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        lines: impl IntoIterator<Item = ([Label; N], u64)>,
+    ) -> fmt::Result {
+        lines_of(self.begin(name, help, Some(&Unit::Bytes), MetricType::Gauge)?, lines)
+    }
+
+    /// As [`Page::gauge_by`], for what only rises.
+    pub(super) fn counters_by<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        lines: impl IntoIterator<Item = ([Label; N], u64)>,
+    ) -> fmt::Result {
+        let mut family = self.begin(name, help, None, MetricType::Counter)?;
+        for (labels, value) in lines {
+            ConstCounter::new(value).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+
+    /// As [`Page::gauge_by`], in a unit.
+    pub(super) fn gauge_in<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        unit: &Unit,
+        lines: impl IntoIterator<Item = ([Label; N], f64)>,
+    ) -> fmt::Result {
+        lines_of(self.begin(name, help, Some(unit), MetricType::Gauge)?, lines)
+    }
+
+    fn begin<'s>(
+        &'s mut self,
+        name: &'s str,
+        help: &str,
+        unit: Option<&'s Unit>,
+        kind: MetricType,
+    ) -> Result<MetricEncoder<'s>, fmt::Error> {
+        // As the registry ends those that it knows.
+        self.0.encode_descriptor(name, &format!("{help}."), unit, kind)
+    }
+}
+
+fn lines_of<const N: usize, V: EncodeGaugeValue>(
+    mut family: MetricEncoder<'_>,
+    lines: impl IntoIterator<Item = ([Label; N], V)>,
+) -> fmt::Result {
+    for (labels, value) in lines {
+        ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
+}
