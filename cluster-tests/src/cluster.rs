@@ -118,7 +118,8 @@ impl Cluster {
         Cluster::start(3, Options::default()).await
     }
 
-    fn prepare(options: Options) -> anyhow::Result<Cluster> {
+    fn prepare(mut options: Options) -> anyhow::Result<Cluster> {
+        options.network |= round_trip().is_some();
         let dir = tempfile::Builder::new().prefix("holdfast-test-").tempdir()?;
         let access = Mutex::new(secured::access(None));
         let nodes = RwLock::new(Vec::new());
@@ -604,6 +605,9 @@ impl Cluster {
         if let Some(network) = &self.network {
             let listen = peer.address().parse()?;
             network.open(Route { node: id, listen, target: behind_network(id, &peer) })?;
+            // Both ends add their delay, in each direction.
+            let slowed = round_trip().map(|trip| network.change(|rules| rules.slow(id, trip / 4)));
+            ensure!(slowed.is_none_or(|slowed| slowed.is_ok()), "the round trip is too long");
         }
         let node = Node { id, client, peer, closed, data_dir, process: Mutex::new(process) };
         let mut args = serve_args(&node, &self.options);
@@ -654,6 +658,12 @@ impl Node {
 /// The ids of these nodes.
 fn ids(indices: Vec<usize>) -> BTreeSet<u64> {
     indices.into_iter().map(|index| u64::try_from(index + 1).expect("a few nodes")).collect()
+}
+
+/// The distance between the nodes of every cluster, from `HOLDFAST_ROUND_TRIP_MS`.
+fn round_trip() -> Option<Duration> {
+    let wanted = std::env::var("HOLDFAST_ROUND_TRIP_MS").ok()?;
+    Some(Duration::from_millis(wanted.parse().expect("HOLDFAST_ROUND_TRIP_MS is a number")))
 }
 
 /// Where a node listens for others that reach it through the network.

@@ -8,7 +8,6 @@ use crate::scale::is_timed;
 /// itself, so it keeps the production timeouts, and shows that they cause no election either.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
-    // openraft also uses the heartbeat interval as the timeout for a heartbeat's answer.
     let timers = [
         ("HOLDFAST_HEARTBEAT_MS", "200"),
         ("HOLDFAST_ELECTION_MIN_MS", "20000"),

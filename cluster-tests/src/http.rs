@@ -20,9 +20,18 @@ pub struct Page {
 /// # Errors
 /// If it does not answer and close within 10 s.
 pub async fn ask(endpoint: &str, method: &str, path: &str) -> anyhow::Result<Page> {
+    ask_in("HTTP/1.1", endpoint, method, path).await
+}
+
+/// As [`get`] in HTTP/1.0, for servers that otherwise keep the connection and send chunks.
+pub(crate) async fn get_whole(endpoint: &str, path: &str) -> anyhow::Result<Page> {
+    ask_in("HTTP/1.0", endpoint, "GET", path).await
+}
+
+async fn ask_in(version: &str, endpoint: &str, method: &str, path: &str) -> anyhow::Result<Page> {
     let asked = async {
         let mut stream = TcpStream::connect(endpoint).await?;
-        let request = format!("{method} {path} HTTP/1.1\r\nHost: {endpoint}\r\n\r\n");
+        let request = format!("{method} {path} {version}\r\nHost: {endpoint}\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await?;

@@ -9,7 +9,7 @@
 //! killed and frozen, [`CreatorProcess`] one that creates a value, and [`mod@saver`] one that saves trees of
 //! objects. [`machines`] have addresses of their own, for what goes wrong between machines.
 //! [`Faults`] does such things to nodes at random, from a seed, while a [`Recorder`] notes what clients
-//! are told. [`scale`] and [`bound`] say how much of each a test does, and [`report`] notes the figures
+//! are told. [`Prometheus`] scrapes nodes and evaluates the alert rules. [`scale`] and [`bound`] say how much of each a test does, and [`report`] notes the figures
 //! that came out.
 //!
 //! # Invariants
@@ -43,6 +43,7 @@ pub mod machines;
 mod node;
 pub mod ports;
 mod programs;
+mod prometheus;
 mod proxy;
 pub mod recorder;
 pub mod saver;
@@ -61,6 +62,7 @@ pub use faults::Faults;
 pub use holdfast_network::Network;
 pub use node::{Ended, NodeProcess, serve_until_end};
 pub use programs::{creator, holdfast, released, saver, stand_in};
+pub use prometheus::Prometheus;
 pub use proxy::{Flow, Proxy};
 pub use recorder::{Record, Recorder, boot_us, micros};
 pub use scale::{
