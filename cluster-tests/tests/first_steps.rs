@@ -169,6 +169,28 @@ async fn a_far_node_joins_and_forms_nothing_without_its_disk() -> anyhow::Result
     cluster.finish().await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_only_joined_says_that_nobody_finds_it() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options { secured: true, ..Options::default() }).await?;
+    let (ports, dir, line) = (ports::reserve(4)?, cluster.dir().join("new"), cluster.invite(&[])?);
+    let [client, peer, other_client, other_peer] = [0, 1, 2, 3].map(|nth| ports[nth].address());
+    let dir = ["--data-dir", &dir.to_string_lossy()];
+    let join = ["join", &line, "--no-start", "--client-addr", &client, "--peer-addr", &peer];
+    let joined = cluster.succeed(&[&join[..], &dir].concat())?;
+    ensure!(
+        joined.stderr.contains(&format!("holdfast serve --client-addr {client}")),
+        "{joined:?}"
+    );
+    let serve = ["serve", "--client-addr", &other_client, "--peer-addr", &other_peer];
+    let args = serve.iter().chain(&dir).map(|&arg| arg.to_owned()).collect();
+    let mut node = NodeProcess::new(args, without_elections(), &cluster.dir().join("new.log"))?;
+    node.start()?;
+    let says =
+        async || node.tail(20).contains("the --client-addr that it joined with").then_some(());
+    cluster.wait("it says so", says).await?;
+    cluster.finish().await
+}
+
 #[test]
 fn a_member_without_its_address_says_so() -> anyhow::Result<()> {
     machines::test(2, async |site| {

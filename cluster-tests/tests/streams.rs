@@ -22,11 +22,37 @@ use tonic::transport::Channel;
 
 use crate::raw::Raw;
 
+const STATUS: &str = "/holdfast.v1.Cluster/Status";
+
 async fn one_node() -> anyhow::Result<(Cluster, Channel)> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let channel =
         Channel::from_shared(format!("http://{}", cluster.endpoint(0)))?.connect().await?;
     Ok((cluster, channel))
+}
+
+/// Begins a call. Its request is sent when the returned sender is dropped.
+async fn begin(
+    channel: &Channel,
+    calls: &mut JoinSet<Result<(), Status>>,
+    path: &'static str,
+    request: impl prost::Message + 'static,
+) -> anyhow::Result<oneshot::Sender<()>> {
+    let ((end, ended), (begin, begun)) = (oneshot::channel(), oneshot::channel());
+    let mut grpc = tonic::client::Grpc::new(channel.clone());
+    let request = stream::once(async move {
+        let _ = begin.send(());
+        let _ = ended.await;
+        request
+    });
+    calls.spawn(async move {
+        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let (request, codec) =
+            (tonic::Request::new(request.boxed()), tonic_prost::ProstCodec::<_, ()>::default());
+        grpc.client_streaming(request, path.parse().unwrap(), codec).await.map(drop)
+    });
+    begun.await?;
+    Ok(end)
 }
 
 /// The settings that a port announces, and the window of the connection under the key 0 (RFC 9113, section 6.5).
@@ -61,7 +87,8 @@ async fn four_hundred_large_calls_are_answered_beside_all_watches() -> anyhow::R
         let request = v1::WatchRequest { namespace: "quiet".to_owned(), ..Default::default() };
         watches.push(watch.watch(request).await?);
     }
-    let (mut calls, mut raw) = (JoinSet::new(), Raw::on(channel).await?);
+    let (mut calls, mut ends, mut raw) =
+        (JoinSet::new(), Vec::new(), Raw::on(channel.clone()).await?);
     let object_id = raw.object("streams", "Test").await?;
     // A session has at most 256 writes in flight.
     let first = raw.session;
@@ -73,9 +100,10 @@ async fn four_hundred_large_calls_are_answered_beside_all_watches() -> anyhow::R
             Some(v1::WriteContext { session_id, seq, first_incomplete: 2, resent: false });
         let (name, value) = ("key".to_owned(), vec![b'1'; 100_000]);
         let request = v1::SetStateRequest { context, object_id, name, value, ..Default::default() };
-        let mut state = raw.state.clone();
-        calls.spawn(async move { state.set_state(request).await });
+        ends.push(begin(&channel, &mut calls, "/holdfast.v1.State/SetState", request).await?);
     }
+    // A client may send the requests in any order. The worst one begins with the calls that wait.
+    ends.into_iter().rev().for_each(drop);
     for answer in timeout(HANG, calls.join_all()).await.context("the calls hang")? {
         answer?;
     }
@@ -89,27 +117,6 @@ async fn four_hundred_large_calls_are_answered_beside_all_watches() -> anyhow::R
     cluster.finish().await
 }
 
-/// A call that is in progress until the sender is dropped, because its request does not end.
-async fn unfinished(
-    channel: &Channel,
-    calls: &mut JoinSet<Result<(), Status>>,
-) -> anyhow::Result<oneshot::Sender<()>> {
-    let ((end, ended), (begin, begun)) = (oneshot::channel(), oneshot::channel());
-    let mut grpc = tonic::client::Grpc::new(channel.clone());
-    let request = stream::once(async move {
-        let _ = begin.send(());
-        let _ = ended.await;
-    });
-    calls.spawn(async move {
-        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let path = "/holdfast.v1.Cluster/Status".parse().unwrap();
-        let codec = tonic_prost::ProstCodec::<(), ()>::default();
-        grpc.client_streaming(tonic::Request::new(request.boxed()), path, codec).await.map(drop)
-    });
-    begun.await?;
-    Ok(end)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_above_256_wait_and_their_requests_have_a_limit() -> anyhow::Result<()> {
     let (cluster, channel) = one_node().await?;
@@ -118,10 +125,10 @@ async fn calls_above_256_wait_and_their_requests_have_a_limit() -> anyhow::Resul
         async |within| timeout(within, raw.cluster.clone().status(v1::StatusRequest {})).await;
     let (mut in_progress, mut ends) = (JoinSet::new(), Vec::new());
     for _ in 0..255 {
-        ends.push(unfinished(&channel, &mut in_progress).await?);
+        ends.push(begin(&channel, &mut in_progress, STATUS, ()).await?);
     }
     status(HANG).await.context("call 256 waits")??;
-    ends.push(unfinished(&channel, &mut in_progress).await?);
+    ends.push(begin(&channel, &mut in_progress, STATUS, ()).await?);
     wait_for("call 257 waits", HANG, async || status(Duration::from_millis(300)).await.err())
         .await?;
 
