@@ -18,9 +18,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let api = protox::compile(files, ["proto"])?;
     std::fs::write(Path::new(&out).join("holdfast.v1.bin"), api.encode_to_vec())?;
     std::fs::write(Path::new(&out).join("calls.rs"), calls_macro(&api) + &services_macro(&api))?;
-    tonic_prost_build::configure().compile_fds(api)?;
     let peer = protox::compile(PEER, ["proto"])?;
-    tonic_prost_build::configure().bytes(".holdfast.peer.v1").compile_fds(peer)?;
+    std::fs::write(Path::new(&out).join("holdfast.peer.v1.bin"), peer.encode_to_vec())?;
+    // First, because it also writes a file for the part of the API that it imports.
+    tonic_prost_build::configure()
+        .bytes(".holdfast.peer.v1")
+        .extern_path(".holdfast.v1", "crate::v1")
+        .compile_fds(peer)?;
+    tonic_prost_build::configure().btree_map(".holdfast.v1.NodeReport").compile_fds(api)?;
     Ok(())
 }
 

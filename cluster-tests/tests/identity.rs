@@ -233,8 +233,8 @@ async fn a_node_that_came_back_on_another_client_port_is_no_copy() -> anyhow::Re
     let ports = ports::reserve(2)?;
     let follower = cluster.follower().await?;
     cluster.kill(follower);
-    let mut args = on_other_ports(&ports, &cluster.data_dir(follower), &[]);
-    *argument(&mut args, "--peer-addr") = cluster.peer_endpoint(follower);
+    let mut args = cluster.serve_args(follower);
+    *argument(&mut args, "--client-addr") = ports[0].address();
     found_where_it_is_now(&cluster, args).await?;
     cluster.start_node(follower)?;
     cluster.settled().await?;
@@ -270,7 +270,7 @@ async fn found_where_it_is_now(cluster: &Cluster, mut args: Vec<String>) -> anyh
 
 /// The value of a flag.
 fn argument<'a>(args: &'a mut [String], flag: &str) -> &'a mut String {
-    let at = args.iter().position(|arg| arg == flag).expect("on_other_ports gives both addresses");
+    let at = args.iter().position(|arg| arg == flag).expect("the flag is given");
     &mut args[at + 1]
 }
 

@@ -17,11 +17,14 @@ use crate::measures::Measures;
 use crate::node::Node;
 use crate::propose::Proposer;
 use crate::quota::Quota;
+use crate::raft::appends::REDIAL_AFTER;
 use crate::raft::convert;
+use crate::raft::inbox::Inbox;
 use crate::raft::log::Log;
 use crate::raft::machine::{Applied, StateMachine, applied_index, snapshot_meta};
-use crate::raft::network::{Factory, Peers, REDIAL_AFTER};
+use crate::raft::network::Peers;
 use crate::raft::notices::Notices;
+use crate::raft::outbox::Factory;
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::roster::Trust;
 use crate::raft::types::{Member, Raft};
@@ -29,7 +32,7 @@ use crate::read::Reads;
 use crate::runtime::{self, Pace, watch};
 use crate::standing::{self, Unfit};
 use crate::store::{DataDir, LogStore, StateStore, StoreError};
-use crate::{digests, expire, level, members, trim};
+use crate::{digests, expire, health, level, members, trim};
 
 /// How long consensus may have stopped by itself before the node stops too.
 const FAILURE_WATCH_PAUSE: Duration = Duration::from_millis(250);
@@ -81,10 +84,8 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     applied.fit_history(config.quota_bytes);
     let snapshots = Arc::new(SnapshotCounters::default());
     let in_doubt = take_stock(&peers, &raft_log, &applied, is_moved).await?;
-    let pace = Pace::new(
-        Duration::from_millis(config.heartbeat_ms),
-        Duration::from_millis(config.election_min_ms),
-    );
+    let ms = Duration::from_millis;
+    let pace = Pace::new(ms(config.heartbeat_ms), ms(config.election_min_ms));
     let notices = Notices::default();
     let factory = Factory {
         peers: peers.clone(),
@@ -100,7 +101,14 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     }
     let tasks = runtime::Tasks::default();
     follow_members(&raft, &peers, &tasks);
-    let lead = leadership::follow(&raft, &applied, &pace, config.election_max_ms, &tasks);
+    let inbox = Inbox {
+        raft: raft.clone(),
+        roster: Arc::clone(peers.roster()),
+        pace: Arc::clone(&pace),
+        applied: Arc::clone(&applied),
+        lag: Arc::default(),
+    };
+    let lead = leadership::follow(&inbox, config.election_max_ms, &tasks);
     let reads =
         Reads::start(raft.clone(), Arc::clone(&applied), lead.clone(), peers.clone(), &tasks);
     let quota = Arc::new(Quota::new(config.quota_bytes, config.disk_floor_bytes));
@@ -109,6 +117,8 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     let node = Arc::new(Node {
         config,
         raft,
+        inbox,
+        reports: Default::default(),
         applied,
         lead,
         peers,
@@ -265,6 +275,7 @@ fn background(node: &Arc<Node>) {
     ));
     // These hold the node weakly through their task's owner: the node aborts them.
     node.tasks.spawn(members::complete(Arc::clone(node), node.lead.clone()));
+    node.tasks.spawn(health::run(Arc::clone(node)));
     node.tasks.spawn(level::raise(Arc::clone(node)));
     let watched = Arc::clone(node);
     node.tasks.spawn(async move {

@@ -15,7 +15,7 @@ use crate::runtime;
 
 /// How often nodes compare.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
-/// How long one peer may take to answer.
+/// How long a near peer may take to answer.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// What the digest covers and how; digests of different versions are not compared.
 pub(crate) const DIGEST_VERSION: u32 = 1;
@@ -44,7 +44,7 @@ pub(crate) async fn watch(node: Arc<Node>) -> String {
             }
             Verdict::Wrong => {
                 if matches!(node.lead.borrow().leader, Leader::Me(_)) {
-                    let deadline = runtime::now() + Duration::from_secs(1);
+                    let deadline = node.hand_over_deadline(Duration::from_secs(1));
                     if let Err(refused) = node.move_lead(None, deadline).await {
                         tracing::error!("cannot hand over the lead: {refused}");
                     }
@@ -69,7 +69,7 @@ async fn collect(node: &Node) -> Option<(u64, [u8; 32], Digests)> {
     for (index, own) in node.applied.digests().into_iter().rev().take(4) {
         let mut others = Digests::new();
         for voter in voters.iter().copied().filter(|voter| *voter != own_id) {
-            let deadline = runtime::now() + ANSWER_MAX;
+            let deadline = node.peers.roster().distances.deadline(voter, ANSWER_MAX, 1);
             let Ok(answer) = node.peers.digest(voter, index, deadline).await else { continue };
             if let Some(digest) = answer.digest.filter(|_| answer.version == DIGEST_VERSION) {
                 others.insert(voter, digest.to_vec());

@@ -20,12 +20,12 @@ use crate::runtime;
 
 /// How often. What a disk of 100 MB/s takes in meanwhile is well below the default floor.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long one peer may take to tell about its disk.
+/// How long a near peer may take to tell about its disk.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
 /// How long a look at this node's own disk may take. The kernel has the numbers in memory, except for
 /// file systems on a network; the rest is for a machine that is busy.
 const LOOK_MAX: Duration = Duration::from_secs(2);
-/// How long handing over the lead may take.
+/// How long handing over the lead may take between near nodes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
 /// Looks for ever; also at once when the lead changes, or much was admitted since the last look.
@@ -112,11 +112,13 @@ async fn look_at_disks(node: &Arc<Node>) {
 
 /// What the other voters say of their disks; those that do not answer are left out.
 async fn ask_voters(node: &Node) -> Vec<(u64, peer::SpaceResponse)> {
-    let deadline = runtime::now() + ANSWER_MAX;
+    let deadline =
+        |voter| runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(voter, 2);
     let own = node.peers.own().node_id;
     let others = node.raft.voter_ids().filter(|voter| *voter != own);
-    let asked = others
-        .map(|voter| async move { Some((voter, node.peers.space(voter, deadline).await.ok()?)) });
+    let asked = others.map(|voter| async move {
+        Some((voter, node.peers.space(voter, deadline(voter)).await.ok()?))
+    });
     futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
@@ -135,7 +137,7 @@ fn space(node: u64, answer: &peer::SpaceResponse) -> Space {
 async fn hand_over(node: &Node, answers: &[(u64, peer::SpaceResponse)]) -> bool {
     let has_room = |id| answers.iter().any(|(node, answer)| *node == id && has_room(answer));
     let Some(heir) = members::best_heir(&node.raft, has_room) else { return false };
-    let deadline = runtime::now() + HAND_OVER_MAX;
+    let deadline = node.hand_over_deadline(HAND_OVER_MAX);
     match node.move_lead(Some(heir), deadline).await {
         Ok(()) => {
             tracing::info!("handed the lead to n{heir}, which has free disk space");

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::admission::{AdmissionQueue, Limits, Place};
 use crate::propose::{Attempt, Failed, NotProposed};
 use crate::quota::NoRoom;
+use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::network::{ForwardStream, Peers};
 use crate::raft::peer::PeerError;
 use crate::runtime::{self, Instant};
@@ -25,7 +26,7 @@ const ON_THEIR_WAY: Limits =
     Limits { waiting: "for the leader's answer", calls_max: 16_384, bytes_max: 256 << 20 };
 /// How many requests wait for the connection to take them.
 const ON_STREAM_MAX: usize = 1024;
-/// How long opening the stream may take before the attempt is given up.
+/// How long opening the stream to a near leader may take before the attempt is given up.
 const OPEN_MAX: Duration = Duration::from_millis(500);
 
 /// The way to the leader.
@@ -159,7 +160,7 @@ async fn send(peers: &Peers, link: &mut Option<Link>, id: u64, outgoing: Outgoin
 
 async fn open(peers: &Peers, leader: u64) -> Result<Link, String> {
     let (requests, on_stream) = mpsc::channel(ON_STREAM_MAX);
-    let deadline = runtime::now() + OPEN_MAX;
+    let deadline = peers.roster().distances.deadline(leader, OPEN_MAX, DIAL_TRIPS + 1);
     let answers =
         peers.forward(leader, on_stream, deadline).await.map_err(|error| error.to_string())?;
     Ok(Link { leader, requests, answers, owed: BTreeMap::new() })

@@ -17,10 +17,12 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 
+use crate::raft::inbox::Inbox;
 use crate::raft::machine::Applied;
-use crate::raft::types::Raft;
-use crate::runtime::{self, Aside, Instant, Pace, watch};
+use crate::runtime::{self, Aside, Instant, watch};
 
+/// For how many round trips a far leader may be silent, if that is longer than the election timeout.
+pub(crate) const SILENT_TRIPS: u32 = 3;
 /// How often a node whose leader is silent looks whether it was heard again: a heartbeat.
 const SILENT_LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Timers are no finer: a look that is to come after a time comes this much later.
@@ -32,6 +34,11 @@ pub(crate) struct Lead {
     /// The term that this node is in.
     pub(crate) term: u64,
     pub(crate) leader: Leader,
+    /// When the term or the leader last changed.
+    pub(crate) since: Instant,
+    /// In how many terms this process has known a leader, and the last of them.
+    pub(crate) changes: u64,
+    led_term: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -49,7 +56,7 @@ pub(crate) enum Leader {
 pub(crate) struct Epoch {
     pub(crate) term: u64,
     clock_base_ms: u64,
-    since: Instant,
+    pub(crate) since: Instant,
     /// Wall-clock time at which it began, milliseconds since 1970; display only.
     pub(crate) since_unix_ms: u64,
 }
@@ -72,17 +79,17 @@ impl Epoch {
 /// A leader that was not heard for `silence_max_ms` is not known any more: without a quorum that would
 /// elect another one, raft itself would name it for ever.
 pub(crate) fn follow(
-    raft: &Raft,
-    applied: &Arc<Applied>,
-    pace: &Arc<Pace>,
+    inbox: &Inbox,
     silence_max_ms: u64,
     tasks: &runtime::Tasks,
 ) -> watch::Receiver<Lead> {
-    let (sender, receiver) = watch::channel(Lead { term: 0, leader: Leader::None });
+    let Inbox { raft, roster, pace, applied, .. } = inbox.clone();
+    let since = runtime::now();
+    let (sender, receiver) =
+        watch::channel(Lead { term: 0, leader: Leader::None, since, changes: 0, led_term: 0 });
     let mut metrics = raft.server_metrics();
     let id = *raft.node_id();
-    let silence_max = Duration::from_millis(silence_max_ms);
-    let (applied, pace) = (Arc::clone(applied), Arc::clone(pace));
+    let near = Duration::from_millis(silence_max_ms);
     let mut applied_index = applied.watch();
     let mut aside = pace.aside();
     tasks.spawn(async move {
@@ -93,6 +100,8 @@ pub(crate) fn follow(
                 let own_term = metrics.vote.leader_id.term;
                 let (term, leader) = latest(besides, own_term, metrics.current_leader);
                 let silence = pace.silence();
+                let silence_max =
+                    near.max(roster.distances.trips(leader.unwrap_or(id), SILENT_TRIPS));
                 let is_silent = silence.is_none_or(|silence| silence > silence_max);
                 let leads = metrics.state.is_leader() && term == own_term;
                 let learned = match leader {
@@ -112,7 +121,7 @@ pub(crate) fn follow(
                 Learned::Other { leader, .. } => Leader::Other(*leader),
                 Learned::NotReady | Learned::Silent | Learned::Nobody => Leader::None,
             };
-            announce(&sender, id, Lead { term, leader });
+            announce(&sender, id, term, leader);
             let look_again = async {
                 match learned {
                     Learned::Me(_) | Learned::Nobody => std::future::pending().await,
@@ -177,20 +186,21 @@ fn lead_myself(before: &Lead, term: u64, applied: &Applied) -> Learned {
 }
 
 /// Publishes what changed, and logs one line for each change of the leader.
-fn announce(sender: &watch::Sender<Lead>, id: u64, lead: Lead) {
+fn announce(sender: &watch::Sender<Lead>, id: u64, term: u64, leader: Leader) {
     let before = sender.borrow().clone();
-    let same_leader = match (&before.leader, &lead.leader) {
+    let same_leader = match (&before.leader, &leader) {
         (Leader::None, Leader::None) => true,
         (Leader::Me(old), Leader::Me(new)) => old.term == new.term,
         (Leader::Other(old), Leader::Other(new)) => old == new,
         (Leader::None | Leader::Me(_) | Leader::Other(_), _) => false,
     };
-    if same_leader && before.term == lead.term {
+    if same_leader && before.term == term {
         return;
     }
-    let changed = (!same_leader).then(|| lead.leader.clone());
-    let term = lead.term;
-    sender.send_replace(lead);
+    let changed = (!same_leader).then(|| leader.clone());
+    let led_term = if matches!(leader, Leader::None) { before.led_term } else { term };
+    let changes = before.changes + u64::from(led_term != before.led_term);
+    sender.send_replace(Lead { term, leader, since: runtime::now(), changes, led_term });
     // Behind that: a log on a disk that hangs would hold it up.
     match changed {
         Some(Leader::Me(epoch)) => tracing::info!(term = epoch.term, "n{id} leads"),
@@ -203,6 +213,7 @@ fn announce(sender: &watch::Sender<Lead>, id: u64, lead: Lead) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::Pace;
 
     // N9
     #[test]

@@ -30,6 +30,7 @@ mod expire;
 mod forward;
 #[cfg(not(feature = "sim"))]
 mod grpc;
+mod health;
 mod leadership;
 mod level;
 mod lives;
@@ -39,6 +40,7 @@ mod members;
 mod metrics;
 mod node;
 mod pins;
+pub mod process;
 mod propose;
 mod quota;
 mod raft;

@@ -5,6 +5,7 @@
 //! is refused.
 
 mod keys;
+mod lead;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +15,12 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant as _};
 
-use crate::leadership::{Lead, Leader};
+use crate::leadership::{Epoch, Lead, Leader};
 use crate::node::Node;
+use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::types::{LogId, Member, Membership, Raft, TypeConfig};
 use crate::runtime::{self, Instant, watch};
+pub(crate) use lead::silent;
 
 /// A learner counts as caught up when it is at most this many entries behind.
 const CAUGHT_UP_ENTRIES: u64 = 1000;
@@ -25,6 +28,8 @@ const CAUGHT_UP_ENTRIES: u64 = 1000;
 const COMPLETE_EVERY: Duration = Duration::from_millis(50);
 /// How long a node may take to answer at the address that it gives.
 const DIAL_BACK_MAX: Duration = Duration::from_secs(2);
+/// The longest host name (RFC 1035, section 2.3.4).
+const HOST_BYTES_MAX: usize = 255;
 /// A voter that has not answered for so long does not count as alive.
 const ALIVE_MAX: Duration = Duration::from_secs(2);
 
@@ -57,8 +62,9 @@ pub(crate) enum Refused {
     OldRelease(String),
     #[error("the key of the joining node is not invited, or belongs to another data directory")]
     NotInvited,
-    #[error("n{0} does not answer; start or remove it, because every member must tell its key")]
-    Away(u64),
+    /// A member that is needed does not answer, or is behind.
+    #[error("{0}")]
+    Away(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -138,7 +144,8 @@ impl Node {
         self.must_lead()?;
         // A leader that was just elected may not have heard from every live voter yet.
         if self.must_keep_quorum(&self.raft.voter_ids().collect(), node_id).is_err() {
-            runtime::sleep(Duration::from_millis(self.config.election_max_ms)).await;
+            let near = Duration::from_millis(self.config.election_max_ms);
+            runtime::sleep(self.peers.roster().distances.patience_for_any(near, 1)).await;
             self.must_lead()?;
         }
         self.take_out(node_id, deadline).await
@@ -151,7 +158,7 @@ impl Node {
             return None;
         }
         self.must_keep_quorum(&self.raft.voter_ids().collect(), leaving).ok()?;
-        let election = runtime::now() + Duration::from_millis(self.config.election_max_ms);
+        let election = self.hand_over_deadline(Duration::from_millis(self.config.election_max_ms));
         self.move_lead(None, deadline.min(election)).await.ok()?;
         self.read(false, deadline).await.ok()?;
         let Leader::Other(heir) = self.lead.borrow().leader else { return None };
@@ -184,41 +191,9 @@ impl Node {
         self.change(ChangeMembers::RemoveNodes(BTreeSet::from([node_id])), deadline).await
     }
 
-    /// Moves the lead, to the most up-to-date voter if none is named.
-    pub(crate) async fn move_lead(
-        &self,
-        to: Option<u64>,
-        deadline: Instant,
-    ) -> Result<(), Refused> {
-        self.must_lead()?;
-        let target = match to {
-            Some(target) => target,
-            None => best_heir(&self.raft, |_| true).ok_or(Refused::QuorumAtRisk {
-                alive: 1,
-                voters: 1,
-                needed: 2,
-            })?,
-        };
-        if target == self.peers.own().node_id {
-            return Ok(());
-        }
-        if !self.raft.voter_ids().any(|voter| voter == target) {
-            return Err(Refused::Unknown(target));
-        }
-        let mut lead = self.lead.clone();
-        let failed = |error: &dyn std::error::Error| Refused::Failed(error.to_string());
-        self.raft.trigger().transfer_leader(target).await.map_err(|e| failed(&e))?;
-        let moved = lead.wait_for(|lead| matches!(lead.leader, Leader::Other(_)));
-        match runtime::until(deadline, moved).await {
-            Some(Ok(_)) => Ok(()),
-            Some(Err(error)) => Err(failed(&error)),
-            None => Err(Refused::Failed(format!("n{target} did not take over in time"))),
-        }
-    }
-
-    fn must_lead(&self) -> Result<(), Refused> {
+    fn must_lead(&self) -> Result<Arc<Epoch>, Refused> {
         match &self.lead.borrow().leader {
-            Leader::Me(_) => Ok(()),
+            Leader::Me(epoch) => Ok(Arc::clone(epoch)),
             Leader::Other(id) => Err(Refused::NotLeader(Some(*id))),
             Leader::None => Err(Refused::NotLeader(None)),
         }
@@ -268,7 +243,11 @@ impl Node {
         nonce: Option<u64>,
         deadline: Instant,
     ) -> Result<(), Refused> {
-        let deadline = deadline.min(runtime::now() + Duration::from_secs(1));
+        let deadline = deadline.min(self.peers.roster().distances.deadline(
+            id,
+            Duration::from_secs(1),
+            DIAL_TRIPS,
+        ));
         let Ok(hello) = self.peers.ask_who(&old.peer_endpoint, deadline).await else {
             return Ok(());
         };
@@ -280,7 +259,7 @@ impl Node {
     }
 
     fn must_keep_quorum(&self, voters: &BTreeSet<u64>, out: u64) -> Result<(), Refused> {
-        let silent = silent(&self.raft);
+        let silent = answered(&self.raft);
         let remaining: Vec<u64> = voters.iter().copied().filter(|voter| *voter != out).collect();
         let needed = remaining.len() / 2 + 1;
         let own = self.peers.own().node_id;
@@ -348,13 +327,13 @@ fn must_be_free(members: &BTreeMap<u64, Member>, endpoint: &str) -> Result<(), R
 
 fn check_endpoint(endpoint: &str) -> Result<(), Refused> {
     let valid = endpoint.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
+        (1..=HOST_BYTES_MAX).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
-    if valid { Ok(()) } else { Err(Refused::BadEndpoint(endpoint.to_owned())) }
+    if valid { Ok(()) } else { Err(Refused::BadEndpoint(format!("{endpoint:.300}"))) }
 }
 
-/// How long ago each other node last answered; empty unless this node leads.
-pub(crate) fn silent(raft: &Raft) -> BTreeMap<u64, Duration> {
+/// How long ago each node last answered that has answered this leader.
+fn answered(raft: &Raft) -> BTreeMap<u64, Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let Some(heartbeat) = &metrics.heartbeat else { return BTreeMap::new() };
@@ -364,7 +343,7 @@ pub(crate) fn silent(raft: &Raft) -> BTreeMap<u64, Duration> {
 /// The voter other than this node that has most of the log, among those that are fit for the lead.
 pub(crate) fn best_heir(raft: &Raft, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
     let voters: BTreeSet<u64> = raft.voter_ids().collect();
-    let silent = silent(raft);
+    let silent = answered(raft);
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let replication = metrics.replication.as_ref()?;

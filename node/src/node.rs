@@ -20,10 +20,12 @@ use crate::leadership::{Lead, Leader};
 use crate::measures::Measures;
 use crate::propose::{Attempt, Failed, NotProposed, Proposer, WriteFailed};
 use crate::quota::Quota;
+use crate::raft::inbox::Inbox;
 use crate::raft::machine::{Applied, applied_index};
 use crate::raft::network::Peers;
 use crate::raft::notices::Notices;
 use crate::raft::peer::SnapshotCounters;
+use crate::raft::reports::Reports;
 use crate::raft::types::Raft;
 use crate::read::{ReadFailed, Reads};
 use crate::runtime::{self, Instant, Pace, watch};
@@ -42,6 +44,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct Node {
     pub(crate) config: Config,
     pub(crate) raft: Raft,
+    pub(crate) inbox: Inbox,
+    pub(crate) reports: Reports,
     pub(crate) applied: Arc<Applied>,
     pub(crate) lead: watch::Receiver<Lead>,
     pub(crate) peers: Peers,
@@ -201,7 +205,7 @@ impl Node {
     /// One transmission, at most until the deadline.
     async fn attempt(&self, request: &Request, deadline: Instant) -> Attempt {
         let mut lead = self.lead.clone();
-        let Lead { term, leader } = lead.borrow_and_update().clone();
+        let Lead { term, leader, .. } = lead.borrow_and_update().clone();
         let attempt = async {
             match leader {
                 Leader::None => return self.hold(request, &mut lead, deadline).await,

@@ -26,7 +26,10 @@ use crate::runtime::{self, Instant, watch};
 
 /// How many reads wait at most; one more is refused as overloaded.
 const WAITING_MAX: usize = 16_384;
-/// How long one round may take before it is tried again; a leader that lost its quorum never
+/// The round trips of a round at a follower: to the leader, from there to a quorum, and the entries that were on
+/// their way. One more for a connection.
+const ROUND_TRIPS: u32 = 4;
+/// How long one round between near nodes may take before it is tried again; a leader that lost its quorum never
 /// answers. Longer than an election, so that a round is not repeated for nothing.
 const ROUND_MAX: Duration = Duration::from_millis(1000);
 /// Pause between rounds that failed at once, such as against a leader that has just stepped down.
@@ -92,8 +95,12 @@ impl Reads {
 
     /// Confirms that this node leads and has applied whatever was acknowledged before the call.
     pub(crate) async fn barrier_here(&self) -> bool {
-        let deadline = runtime::now() + ROUND_MAX;
-        self.confirmer.confirm_here(deadline).await
+        self.confirmer.confirm_here(runtime::now() + self.round_max()).await
+    }
+
+    /// How long one round may take on the measured links.
+    pub(crate) fn round_max(&self) -> Duration {
+        self.confirmer.round_max()
     }
 
     /// The index that a linearizable read must see, if this node leads and a quorum confirms it.
@@ -124,7 +131,7 @@ async fn rounds(
             if waiting.is_empty() {
                 break Ok(());
             }
-            let Lead { term, leader } = lead.borrow_and_update().clone();
+            let Lead { term, leader, .. } = lead.borrow_and_update().clone();
             let round = async {
                 let is_confirmed = confirmer.round(leader, &peers).await;
                 if !is_confirmed {
@@ -147,6 +154,10 @@ async fn rounds(
 }
 
 impl Confirmer {
+    fn round_max(&self) -> Duration {
+        self.roster.distances.patience_for_any(ROUND_MAX, ROUND_TRIPS)
+    }
+
     async fn read_index(&self, deadline: Instant) -> Option<u64> {
         #[cfg(feature = "sim")]
         if plant::is(Plant::ReadWithoutQuorum) {
@@ -156,11 +167,10 @@ impl Confirmer {
         let confirmed = async {
             let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
             let (read, _applied) = read.ok()?;
-            let (term, membership) = {
-                let metrics = self.raft.server_metrics();
-                let metrics = metrics.borrow_watched();
-                (metrics.vote.leader_id.term, Arc::clone(&metrics.membership_config))
-            };
+            // The term in which the index was taken: being followed in a later one proves nothing about it.
+            let term = read.committed_leader_id().term;
+            let membership =
+                Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
             let (own, voters) = (self.roster.own().node_id, membership.membership());
             self.roster.followed.after(began, term, own, voters.get_joint_config()).await;
             Some(read.index())
@@ -188,7 +198,7 @@ impl Confirmer {
     }
 
     async fn round(&self, leader: Leader, peers: &Peers) -> bool {
-        let deadline = runtime::now() + ROUND_MAX;
+        let deadline = runtime::now() + self.round_max();
         match leader {
             Leader::None => false,
             Leader::Me(_) => self.confirm_here(deadline).await,

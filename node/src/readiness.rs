@@ -1,8 +1,8 @@
 //! Whether this node can serve linearizable calls now, as far as it knows, and why not.
 //!
 //! The model: a leader is ready while a quorum answers it, a follower or learner while it hears
-//! the leader that it would send calls to. Both are looked at over one election time-out: by then
-//! somebody else may lead. A node whose consensus waits for the disk is not ready, since what others commit
+//! and reaches the leader that it would send calls to, and has caught up. Silence is looked at over one election
+//! timeout, or some round trips: by then another node may lead. A node whose consensus waits for the disk is not ready, since what others commit
 //! does not arrive in its state; one whose disk is slow is, and says so.
 
 use std::fmt;
@@ -12,8 +12,11 @@ use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::alarm;
-use crate::leadership::Leader;
+use crate::leadership::{Lead, Leader, SILENT_TRIPS};
 use crate::node::Node;
+
+/// For how long calls to the leader must fail. A single one fails when a connection is replaced.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Who carries out what this node is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +45,10 @@ pub(crate) enum NotReady {
     NoQuorum { limit_ms: u64 },
     #[error("this node is waiting for its disk while n{leader} leads: {slow}")]
     Behind { leader: u64, slow: String },
+    #[error("this node is catching up: it has applied entry {applied} of {committed}")]
+    CatchingUp { applied: u64, committed: u64 },
+    #[error("this node hears the leader, n{leader}, but cannot reach it: {cause}")]
+    Unreachable { leader: u64, cause: String },
     #[error("{0}")]
     WritesRefused(String),
     #[error("this node is stopping: {0}")]
@@ -58,7 +65,7 @@ impl Node {
             return Err(NotReady::WritesRefused(reason));
         }
         let lead = self.lead.borrow().clone();
-        let limit_ms = self.config.election_max_ms;
+        let limit_ms = self.silence_max_ms(&lead.leader);
         let in_touch = self.is_in_touch(Duration::from_millis(limit_ms));
         let term = lead.term;
         let slow = self.alarms.text(alarm::DISK_SLOW);
@@ -69,8 +76,34 @@ impl Node {
             Leader::Me(_) => Ok(Ready { leader: self.peers.own().node_id, term, slow }),
             Leader::Other(leader) => match slow {
                 Some(slow) if self.is_behind(term) => Err(NotReady::Behind { leader, slow }),
-                slow => Ok(Ready { leader, term, slow }),
+                slow => self.follows(&lead, leader).map(|()| Ready { leader, term, slow }),
             },
+        }
+    }
+
+    fn silence_max_ms(&self, leader: &Leader) -> u64 {
+        let distances = &self.peers.roster().distances;
+        let far = match leader {
+            Leader::Other(id) => distances.trips(*id, SILENT_TRIPS),
+            Leader::None | Leader::Me(_) => distances.patience_for_any(Duration::ZERO, 2),
+        };
+        self.config.election_max_ms.max(u64::try_from(far.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Whether a node that hears its leader can also send it calls, and answer from its own state.
+    fn follows(&self, lead: &Lead, leader: u64) -> Result<(), NotReady> {
+        let applied = self.applied.index();
+        if let Some(committed) = self.inbox.lag.behind(applied) {
+            return Err(NotReady::CatchingUp { applied, committed });
+        }
+        match self.peers.roster().distances.link(leader) {
+            Some(link)
+                if link.failed_at > Some(lead.since)
+                    && link.since.elapsed() > UNREACHABLE_AFTER =>
+            {
+                Err(NotReady::Unreachable { leader, cause: link.last_error })
+            }
+            Some(_) | None => Ok(()),
         }
     }
 

@@ -13,7 +13,7 @@ mod real;
 #[cfg(feature = "sim")]
 pub(crate) mod simulated;
 
-pub(crate) use pace::{Aside, Pace};
+pub(crate) use pace::{Aside, LATE_VOTE_MAX, Pace};
 #[cfg(not(feature = "sim"))]
 pub(crate) use real::*;
 #[cfg(feature = "sim")]

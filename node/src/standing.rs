@@ -18,12 +18,13 @@ use holdfast_proto::peer;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::node::Node;
+use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::network::Peers;
 use crate::raft::roster::Trust;
 use crate::runtime;
 
-/// How long others may take to say what they have heard. A node that is up answers within
-/// milliseconds; one that is away holds up the start for this long at most.
+/// How long a near node may take to say what it has heard. At a start no distance is known yet, so a node that
+/// neither answers nor refuses the connection holds the start up for 1.65 s.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
 /// How long a leader may take to be confirmed by a quorum.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
@@ -63,9 +64,9 @@ pub(crate) fn warn_of_shared_address(peers: &Peers) {
 
 /// Asks all other members that can be reached, wherever any of them was: two may have traded places.
 pub(crate) async fn ask(peers: &Peers) -> Result<(), Unfit> {
-    let deadline = runtime::now() + ANSWER_MAX;
+    let deadline = |id| peers.roster().distances.deadline(id, ANSWER_MAX, DIAL_TRIPS);
     let places = peers.roster().places();
-    let asked = places.iter().map(|(endpoint, id)| peers.greet(*id, endpoint, deadline));
+    let asked = places.iter().map(|(endpoint, id)| peers.greet(*id, endpoint, deadline(*id)));
     let answers = futures::future::join_all(asked).await;
     for ((endpoint, id), answer) in places.iter().zip(answers) {
         let Ok(answer) = answer else { continue };
@@ -94,7 +95,7 @@ pub(crate) fn judge(peers: &Peers, answer: &peer::HelloResponse) -> Result<(), U
 
 /// Greets a member wherever it may be; none if it is not found.
 pub(crate) async fn greet(peers: &Peers, id: u64) -> Option<peer::HelloResponse> {
-    let deadline = runtime::now() + ANSWER_MAX;
+    let deadline = peers.roster().distances.deadline(id, ANSWER_MAX, DIAL_TRIPS);
     let endpoints = peers.roster().endpoints(id);
     let greeted = endpoints.iter().map(|endpoint| peers.greet(id, endpoint, deadline));
     let answers = futures::future::join_all(greeted).await;
@@ -155,8 +156,8 @@ async fn confirmed(node: &Node) -> Option<u64> {
     for answer in futures::future::join_all(greeted).await.iter().flatten() {
         roster.learn_members(answer);
     }
-    let deadline = runtime::now() + CONFIRM_MAX;
-    let asked = others().map(|id| node.peers.read_log_id(id, deadline));
+    let deadline = |id| roster.distances.deadline(id, CONFIRM_MAX, DIAL_TRIPS + 2);
+    let asked = others().map(|id| node.peers.read_log_id(id, deadline(id)));
     let answers = futures::future::join_all(asked).await;
     // A leader of an earlier term than this node remembers is one that others have left.
     let newest = answers.into_iter().flatten().filter(|log_id| log_id.term >= term);

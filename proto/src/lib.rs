@@ -52,4 +52,8 @@ pub mod v1 {
 pub mod peer {
     #![expect(missing_docs, reason = "generated from documented definitions")]
     tonic::include_proto!("holdfast.peer.v1");
+
+    /// The compiled definitions, with those that they import.
+    pub const FILE_DESCRIPTOR_SET: &[u8] =
+        include_bytes!(concat!(env!("OUT_DIR"), "/holdfast.peer.v1.bin"));
 }

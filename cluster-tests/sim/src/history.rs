@@ -155,6 +155,8 @@ pub struct History {
     pub sources: Vec<i64>,
     /// Whether every clock is right to within half a percent.
     pub clocks_are_good: bool,
+    /// The longest round trip that there can have been between two nodes.
+    pub round_trip_max: Duration,
     /// All writes, in the order in which they ended.
     pub calls: Vec<Call>,
     /// All linearizable reads that were answered.

@@ -1,4 +1,4 @@
-//! What goes wrong in a run: processes that die, links that are cut or slow, slow disks.
+//! What goes wrong in a run: processes that die, links that are cut or slow, nodes that move away, slow and stalled disks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,7 @@ pub(crate) async fn run(plan: &Plan, shared: &Shared, faults: &AtomicU64, random
         }
         faults.fetch_add(1, Ordering::Relaxed);
         match if plan.moves { random.random_range(0..10) } else { 0 } {
-            0..4 => nemesis.strike(random).await,
+            0..4 => nemesis.strike(plan, random).await,
             4..7 => moves.strike(random),
             _ => losses.strike(random).await,
         }
@@ -53,14 +53,14 @@ impl Nemesis<'_> {
         !self.left().is_zero()
     }
 
-    async fn strike(&self, random: &mut SmallRng) {
+    async fn strike(&self, plan: &Plan, random: &mut SmallRng) {
         let (world, nodes) = (self.world, self.world.ids());
         let at = random.random_range(0..nodes.len());
         let victim = nodes[at];
         let other = nodes[(at + random.random_range(1..nodes.len())) % nodes.len()];
         let leader = world.leader().unwrap_or(victim);
         let lasts = lasts(random);
-        match random.random_range(0..100) {
+        match random.random_range(0..112) {
             0..18 => self.crash(victim, random),
             18..32 => self.crash(leader, random),
             // The power goes.
@@ -83,6 +83,10 @@ impl Nemesis<'_> {
             }
             88..92 => world.move_lead(leader).await,
             92..98 => self.take_voters(leader, random).await,
+            98..106 => {
+                world.stall_disk(victim, Duration::from_millis(random.random_range(1000..6000)))
+            }
+            106..110 => plan.place(world, victim, random),
             _ => world.heal(),
         }
     }

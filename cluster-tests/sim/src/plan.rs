@@ -30,6 +30,8 @@ pub struct Plan {
     pub moves: bool,
     /// How often a client has less patience than an election takes, of 1.
     pub gives_up: f64,
+    /// The longest round trip between two nodes; zero if all are near.
+    pub round_trip_max: Duration,
     /// A defect to be found.
     pub plant: Option<Plant>,
     /// Whether every event is printed.
@@ -51,6 +53,7 @@ impl Plan {
             fault_every: Duration::from_millis(random.random_range(300..3000)),
             moves: seed >= MOVING,
             gives_up: if random.random_bool(0.5) { 0.1 } else { 0.0 },
+            round_trip_max: Duration::from_millis(if seed % 3 == 2 { 300 } else { 0 }),
             plant: None,
             prints: std::env::var_os("HOLDFAST_SIM_PRINT").is_some(),
         }
@@ -62,6 +65,16 @@ impl Plan {
             config.snapshot_every_entries = self.snapshot_every;
             config.log_keep_entries = self.log_keep;
         });
+        self.place(world, id, random);
+    }
+
+    /// Draws the round trips between one machine and each other: some near, some as far as can be.
+    pub(crate) fn place(&self, world: &World, id: u64, random: &mut SmallRng) {
+        let others = world.ids().into_iter().filter(|other| *other != id);
+        for other in others.filter(|_| !self.round_trip_max.is_zero()) {
+            let share = random.random_range(-0.3..1.3_f64).clamp(0.0, 1.0);
+            world.set_round_trip(id, other, self.round_trip_max.mul_f64(share));
+        }
     }
 
     /// The rate of a node's clock, in microseconds a second.

@@ -82,6 +82,7 @@ pub fn run(plan: &Plan) -> Outcome {
     let (trace, events) = world.trace();
     let mut history = recorder.take();
     history.clocks_are_good = plan.clocks_are_good;
+    history.round_trip_max = plan.round_trip_max;
     history.ended.faults.extend(world.take_faults());
     let mut violations = Vec::new();
     let simulated = match done {

@@ -19,7 +19,13 @@ const LOOK_EVERY: Duration = Duration::from_micros(100);
 /// # Panics
 /// If anything has gone wrong inside of a node.
 pub fn story(nodes: u64, tell: impl AsyncFnOnce(&Arc<World>)) {
-    let plan = Plan { nodes, clocks_are_good: true, ..Plan::of(nodes, Duration::ZERO) };
+    let near = Duration::ZERO;
+    let plan = Plan {
+        nodes,
+        clocks_are_good: true,
+        round_trip_max: near,
+        ..Plan::of(nodes, Duration::ZERO)
+    };
     let world = World::new(plan.seed, plan.prints);
     sim::run(plan.seed, async {
         run::form(&plan, &world, &mut SmallRng::seed_from_u64(plan.seed)).await.unwrap();

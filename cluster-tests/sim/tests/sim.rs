@@ -1,6 +1,7 @@
 //! Clusters simulated from seeds. A seed that fails says how to run it again by itself:
 //! `scripts/simulate SEED`.
 
+mod distance;
 mod stories;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,20 +138,20 @@ fn same_seed_gives_the_same_run() {
 const PLANTED: [(Plant, &str, u64); 16] = [
     // The others know what a node has forgotten, and it stops.
     (Plant::AcknowledgeBeforeSync, "nodes_stay_up", 1),
-    (Plant::ReadWithoutQuorum, "reads_are_fresh", 5),
+    (Plant::ReadWithoutQuorum, "reads_are_fresh", 7),
     (Plant::SkipEvent, "watches_complete", 1),
     (Plant::RevisionPerEntry, "fences_rise", 1),
     (Plant::ExpireByPresence, "lapsed_leases_are_over", 0),
     (Plant::RenewEnded, "ended_leases_stay_ended", 1),
     (Plant::FenceKept, "fences_rise", 0),
     (Plant::SnapshotWithoutOutcomes, "replicas_agree", 2),
-    (Plant::FenceNotChecked, "fenced_writes_are_the_owners", 3),
-    (Plant::ReleaseUnchecked, "exclusive_claims", 65),
+    (Plant::FenceNotChecked, "fenced_writes_are_the_owners", 4),
+    (Plant::ReleaseUnchecked, "exclusive_claims", 93),
     (Plant::StagedIsSeen, "stored_objects_are_whole", 1),
     (Plant::OnlyFirstCompared, "transactions_are_isolated", 2),
     (Plant::OneSlotMore, "locks_have_their_slots", 0),
     (Plant::LockNotChecked, "locks_have_their_slots", 1),
-    (Plant::TargetNotChecked, "committed_by_a_majority", MOVING),
+    (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 5),
     // What is lost is missed long before the end, which few runs come to.
     (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 5),
 ];

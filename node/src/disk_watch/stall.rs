@@ -47,7 +47,7 @@ const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(250);
 const FINEST: Duration = Duration::from_millis(1);
 /// A look that comes so much too late finds a process that stood still, and its writes with it.
 const LATE_MAX: Duration = Duration::from_millis(500);
-/// How long an heir may take to be heard. An election takes some milliseconds, or two time-outs if the
+/// How long a near heir may take to be heard. An election takes some milliseconds, or two time-outs if the
 /// heir lacked an entry.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(600);
 
@@ -131,11 +131,10 @@ async fn hand_over(node: &Node, term: u64) -> bool {
     let mut lead = node.lead.clone();
     node.pace.resign(term);
     let taken_over = async {
-        // An error means that consensus has stopped, and the node with it.
-        let _ = node.raft.trigger().transfer_leader(heir).await;
+        node.transfer_lead(term, heir).await;
         lead.wait_for(|lead| matches!(lead.leader, Leader::Other(_))).await.is_ok()
     };
-    if runtime::until(runtime::now() + TAKE_OVER_MAX, taken_over).await == Some(true) {
+    if runtime::until(node.hand_over_deadline(TAKE_OVER_MAX), taken_over).await == Some(true) {
         tracing::warn!("the disk of this node hangs; handed over the lead");
     } else {
         node.pace.fall_silent(term);

@@ -63,7 +63,7 @@ impl Calls {
             Leader::Me(_) => node.peers.own().node_id,
             Leader::Other(id) => id,
         };
-        let silent = members::silent(&node.raft);
+        let silent = members::silent(node);
         let voters: Vec<u64> = node.raft.voter_ids().collect();
         let metrics = node.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -206,6 +206,15 @@ impl Service for Calls {
             process_syncs: sync::count(),
             watches: short(u64::try_from(node.applied.watches()).unwrap_or(u64::MAX)),
         }))
+    }
+
+    async fn get_health(
+        &self,
+        _request: Request<v1::GetHealthRequest>,
+    ) -> Result<Response<v1::GetHealthResponse>, Status> {
+        let health = Some(self.0.fresh_health().await);
+        let header = Some(self.0.header_of(&self.0.applied.state()));
+        Ok(Response::new(v1::GetHealthResponse { header, health }))
     }
 
     async fn list_members(

@@ -30,11 +30,12 @@ use crate::alarm;
 use crate::leadership::Leader;
 use crate::node::Node;
 use crate::raft::convert;
+use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::network::{MESSAGE_BYTES_MAX, Peers, Received, keys};
 use crate::raft::roster::{Asks, Caller, Unwelcome};
 use crate::runtime;
 
-/// How long the process at a member's address may take to say who it is.
+/// How long the process at a near member's address may take to say who it is.
 const HELLO_MAX: Duration = Duration::from_millis(300);
 /// Answers to forwarded writes that wait for the connection.
 const ANSWERS_AHEAD: usize = 1024;
@@ -108,7 +109,7 @@ impl PeerCalls {
             return Ok(());
         }
         let Some(member) = peers.roster().member(id) else { return Ok(()) };
-        let deadline = runtime::now() + HELLO_MAX;
+        let deadline = peers.roster().distances.deadline(id, HELLO_MAX, DIAL_TRIPS);
         for endpoint in peers.roster().endpoints(id) {
             // Nobody answers there: the caller may be that node on its way to a new address.
             let Ok(hello) = peers.ask_who(&endpoint, deadline).await else { continue };
@@ -190,33 +191,28 @@ impl Peer for PeerCalls {
         // leader opens a new one.
         let nonce = door::caller(request.metadata())?.start.nonce;
         let (door, succession) = (self.door.clone(), self.succession.clone());
-        let messages = (request.into_inner(), Arc::clone(&node.pace), None);
-        let requests = futures::stream::unfold(messages, move |(mut messages, pace, last)| {
-            let (door, succession) = (door.clone(), succession.clone());
-            async move {
-                let Some(message) = messages.message().await.ok().flatten() else {
-                    if let Some(led) = last {
-                        succession.line_ended(&door, nonce, led);
-                    }
-                    return None;
-                };
-                pace.heard();
-                match convert::append_from_wire(message) {
-                    Ok(request) => {
-                        let led = request.vote.leader_id;
-                        pace.heard_leader(led.term, led.voted_for);
-                        Some((request, (messages, pace, Some(led))))
-                    }
-                    Err(error) => {
-                        tracing::warn!("cannot append entries from a peer: {error}");
-                        None
-                    }
+        let requests =
+            futures::stream::unfold((request.into_inner(), None), move |(mut messages, last)| {
+                let (door, succession) = (door.clone(), succession.clone());
+                async move {
+                    let Some(message) = messages.message().await.ok().flatten() else {
+                        if let Some(led) = last {
+                            succession.line_ended(&door, nonce, led);
+                        }
+                        return None;
+                    };
+                    let request = convert::append_from_wire(message)
+                        .inspect_err(|error| {
+                            tracing::warn!("cannot append entries from a peer: {error}")
+                        })
+                        .ok()?;
+                    let led = request.vote.leader_id;
+                    Some((request, (messages, Some(led))))
                 }
-            }
-        });
+            });
         let answers = node
-            .raft
-            .stream_append(requests.boxed())
+            .inbox
+            .append(requests)
             .map(|answer| answer.map(convert::appended_to_wire).map_err(failed));
         Ok(Response::new(Box::pin(answers)))
     }
@@ -227,7 +223,7 @@ impl Peer for PeerCalls {
     ) -> Result<Response<peer::VoteResponse>, Status> {
         let node = self.check(request.metadata(), Asks::Vote).await?;
         let request = convert::vote_request_from_wire(request.into_inner()).map_err(malformed)?;
-        let response = node.raft.vote(request).await.map_err(failed)?;
+        let response = node.inbox.vote(request).await.map_err(failed)?;
         Ok(Response::new(convert::vote_response_to_wire(&response)))
     }
 
@@ -237,7 +233,7 @@ impl Peer for PeerCalls {
     ) -> Result<Response<peer::VoteResponse>, Status> {
         let node = self.check(request.metadata(), Asks::Vote).await?;
         let request = convert::vote_request_from_wire(request.into_inner()).map_err(malformed)?;
-        let response = node.raft.pre_vote(request).await.map_err(failed)?;
+        let response = node.inbox.pre_vote(request).await.map_err(failed)?;
         Ok(Response::new(convert::vote_response_to_wire(&response)))
     }
 
@@ -267,7 +263,9 @@ impl Peer for PeerCalls {
             match (frame.frame, &mut received) {
                 (Some(Frame::Header(header)), None) => {
                     let store = node.store.clone();
-                    received = Some(Received::begin(header, store).map_err(failed)?);
+                    let begun = Received::begin(header, store).map_err(failed)?;
+                    node.inbox.lag.awaits_snapshot(begun.meta.last_log_id.map_or(0, |id| id.index));
+                    received = Some(begun);
                 }
                 (Some(Frame::Rows(rows)), Some(received)) => {
                     received.rows(&rows).map_err(failed)?;
@@ -340,6 +338,14 @@ impl Peer for PeerCalls {
         }))
     }
 
+    async fn report(
+        &self,
+        request: Request<peer::ReportRequest>,
+    ) -> Result<Response<peer::ReportResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        Ok(Response::new(node.reports_for_peer()))
+    }
+
     async fn space(
         &self,
         request: Request<peer::SpaceRequest>,
@@ -366,7 +372,7 @@ async fn install(
 ) -> Result<Response<peer::InstallSnapshotResponse>, Status> {
     let finished = runtime::background(move || received.finish(&end)).await;
     let (vote, snapshot) = finished.map_err(failed)?;
-    let installed = node.raft.install_full_snapshot(vote, snapshot).await;
+    let installed = node.inbox.install(vote, snapshot).await;
     let response = installed.map_err(failed)?;
     node.snapshots.installed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     let vote = Some(convert::vote_to_wire(response.vote));

@@ -20,8 +20,10 @@ use crate::node::Node;
 use crate::raft::types::LeaderId;
 use crate::runtime;
 
-/// Whoever does not refuse within this time may still lead.
+/// A near leader that does not refuse within this time may still lead.
 const ANSWER_MAX: Duration = Duration::from_millis(50);
+/// What distance adds at most. A connection that times out must not pass for a refusal, and that takes a second.
+const FAR_MAX: Duration = Duration::from_millis(700);
 /// How much later each further voter stands: an election between machines of one site takes less.
 const TURN: Duration = Duration::from_millis(20);
 /// How often a voter stands before it leaves that to the election time-out.
@@ -70,6 +72,7 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     if node.raft.handle_transfer_leader(release).await.is_err() {
         return;
     }
+    node.peers.roster().candidacy.leader_ended();
     let own = node.peers.own().node_id;
     let mut heirs = membership.membership().voter_ids().filter(|voter| *voter != leader);
     let Some(place) = heirs.position(|voter| voter == own) else { return };
@@ -91,7 +94,8 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
 /// Whether nobody accepts where the leader was, or its next process. Another node that answers proves nothing:
 /// they may share an address.
 async fn has_ended(node: &Node, leader: u64, nonce: u64) -> bool {
-    let deadline = runtime::now() + ANSWER_MAX;
+    let deadline =
+        runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(leader, 2).min(FAR_MAX);
     let endpoints = node.peers.roster().endpoints(leader);
     for endpoint in &endpoints {
         match node.peers.ask_who(endpoint, deadline).await {

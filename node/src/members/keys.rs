@@ -42,7 +42,9 @@ impl Node {
                 return Ok(answer.key);
             }
         }
-        Err(Refused::Away(id))
+        Err(Refused::Away(format!(
+            "n{id} does not answer; start or remove it, because every member must tell its key"
+        )))
     }
 
     /// Checks the key of a node that joins, or that reports a new address for its `recorded` row.

@@ -1,36 +1,59 @@
-//! Since when it is known that others follow this leader.
+//! Who follows this leader, and since when that is known.
 //!
-//! A read is answered once a quorum has followed the leader after the read began. openraft tells that from when it
-//! sent the appends that were answered, but takes an answer for one to the last append that ends with the same
-//! entry, also if that was sent since (0.10.0-alpha.37, `InflightAppendQueue::drain_acked`). So late answers of nodes
-//! that have elected another leader could pass for new ones. Here an answer counts for the append that it is to.
-//!
-//! Invariant: the answers of a stream come in the order of its appends.
+//! A read is answered once a quorum has followed the leader after the read began. openraft's own record is not exact
+//! enough for that. It takes an answer for one to the last append that ends with the same entry (0.10.0-alpha.37,
+//! `InflightAppendQueue::drain_acked`), and [`heartbeats`](super::heartbeats) gives it late answers as new ones.
+//! Here an answer counts only for the time and the term of its own append.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 
 use crate::runtime::{self, Instant};
 
-/// When each node was sent the newest append that it has answered, and in which term.
+/// The contact with each other node, in the latest term in which this node led.
 #[derive(Default)]
 pub(crate) struct Followed {
-    sent: Mutex<BTreeMap<u64, (u64, Instant)>>,
+    contacts: Mutex<BTreeMap<u64, Contact>>,
     changed: Notify,
 }
 
-/// When the appends of a stream were sent that have no answer yet; clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct Unanswered(Arc<Mutex<VecDeque<Instant>>>);
+/// The appends of one term to one node.
+#[derive(Clone, Debug)]
+pub(crate) struct Contact {
+    term: u64,
+    /// When the newest append was sent that the node has accepted.
+    sent: Option<Instant>,
+    /// When the last answer arrived, or else when the first append was sent.
+    pub(crate) heard: Instant,
+    /// Why heartbeats have failed since then.
+    pub(crate) error: Option<String>,
+}
 
 impl Followed {
-    /// Notes that a node has answered what it was sent then by the leader of a term.
+    /// Notes that the leader of a term sends appends to a node.
+    pub(crate) fn addressed(&self, node: u64, term: u64) {
+        self.update(node, term, |_| {});
+    }
+
+    /// Notes that a node has accepted an append that was sent at `sent`.
     pub(crate) fn note(&self, node: u64, term: u64, sent: Instant) {
-        let newest = (term, sent);
-        lock(&self.sent).entry(node).and_modify(|last| *last = newest.max(*last)).or_insert(newest);
+        self.update(node, term, |contact| {
+            let sent = contact.sent.max(Some(sent));
+            *contact = Contact { term, sent, heard: runtime::now(), error: None };
+        });
         self.changed.notify_waiters();
+    }
+
+    /// Notes that heartbeats to a node have failed.
+    pub(crate) fn failed(&self, node: u64, term: u64, cause: &str) {
+        self.update(node, term, |contact| contact.error = Some(cause.to_owned()));
+    }
+
+    /// `None` if the node was not addressed in that term.
+    pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Contact> {
+        self.lock().get(&node).filter(|contact| contact.term == term).cloned()
     }
 
     /// Returns once a majority of each of these sets of voters is known to have followed this node, as the leader
@@ -52,31 +75,28 @@ impl Followed {
     }
 
     fn is_after(&self, moment: Instant, term: u64, own: u64, voters: &[BTreeSet<u64>]) -> bool {
-        let sent = lock(&self.sent);
-        let follows =
-            |id: &&u64| **id == own || sent.get(id).is_some_and(|last| *last >= (term, moment));
+        let contacts = self.lock();
+        let is_after = |contact: &Contact| contact.term == term && contact.sent >= Some(moment);
+        let follows = |id: &&u64| **id == own || contacts.get(id).is_some_and(is_after);
         voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
     }
-}
 
-impl Unanswered {
-    /// An append is sent now.
-    pub(crate) fn sends(&self) {
-        lock(&self.0).push_back(runtime::now());
+    /// Ignores the news of an earlier term.
+    fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Contact)) {
+        let new = || Contact { term, sent: None, heard: runtime::now(), error: None };
+        let mut contacts = self.lock();
+        let contact = contacts.entry(node).or_insert_with(new);
+        if contact.term < term {
+            *contact = new();
+        }
+        if contact.term == term {
+            change(contact);
+        }
     }
 
-    /// An answer has come; returns when the append was sent that it is to.
-    pub(crate) fn answered(&self) -> Option<Instant> {
-        lock(&self.0).pop_front()
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Contact>> {
+        self.contacts.lock().expect("no code panics while it holds this lock")
     }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.0).is_empty()
-    }
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().expect("no code panics while it holds this lock")
 }
 
 #[cfg(all(test, not(feature = "sim")))]
@@ -88,20 +108,14 @@ mod tests {
     const OWN: u64 = 1;
 
     #[tokio::test]
-    async fn late_answers_confirm_nothing_that_began_since() {
-        let (followed, stream) = (Followed::default(), Unanswered::default());
+    async fn an_answer_confirms_only_reads_of_its_term_that_began_before_its_append() {
+        let (followed, read) = (Followed::default(), runtime::now());
         let voters = [BTreeSet::from([OWN, 2, 3])];
-        let follows = |moment| followed.is_after(moment, 7, OWN, &voters);
-        stream.sends();
-        let read = runtime::now() + Duration::from_millis(1);
-        runtime::sleep(Duration::from_millis(2)).await;
-        stream.sends();
-        followed.note(2, 7, stream.answered().expect("the first one"));
-        assert!(!follows(read), "it was sent before the read");
-        assert!(!stream.is_empty());
-        followed.note(2, 7, stream.answered().expect("the second one"));
-        assert!(follows(read) && stream.is_empty());
-        assert!(!followed.is_after(read, 8, OWN, &voters), "in an earlier term");
+        let follows = |term| followed.is_after(read, term, OWN, &voters);
+        followed.note(2, 7, read - Duration::from_millis(1));
+        assert!(!follows(7), "it was sent before the read");
+        followed.note(2, 7, read + Duration::from_millis(1));
+        assert_eq!([6, 7, 8].map(follows), [false, true, false]);
         followed.after(read, 7, OWN, &voters).await;
     }
 

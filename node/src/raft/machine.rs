@@ -62,6 +62,11 @@ impl Applied {
         (state.clone(), pin)
     }
 
+    /// The index of the last applied entry.
+    pub(crate) fn index(&self) -> u64 {
+        *self.index.borrow()
+    }
+
     /// Follows the applied index.
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.index.subscribe()

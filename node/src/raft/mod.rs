@@ -1,10 +1,16 @@
 //! Consensus: the only place that knows openraft's traits.
 
+pub(crate) mod appends;
+pub(crate) mod candidacy;
 pub(crate) mod codec;
 pub(crate) mod convert;
+pub(crate) mod distances;
 pub(crate) mod followed;
+mod heartbeats;
 pub(crate) mod history;
 pub(crate) mod image;
+pub(crate) mod inbox;
+pub(crate) mod lag;
 pub(crate) mod log;
 pub(crate) mod machine;
 #[cfg(not(feature = "sim"))]
@@ -13,7 +19,10 @@ pub(crate) mod network;
 #[path = "simulated_network.rs"]
 pub(crate) mod network;
 pub(crate) mod notices;
+pub(crate) mod outbox;
 pub(crate) mod peer;
+mod replication;
+pub(crate) mod reports;
 pub(crate) mod roster;
 #[cfg(all(test, not(feature = "sim")))]
 mod suite;

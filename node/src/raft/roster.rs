@@ -28,6 +28,8 @@ use holdfast_machine::level;
 use holdfast_machine::plant::{self, Plant};
 use holdfast_proto::peer;
 
+use super::candidacy::Candidacy;
+use super::distances::Distances;
 use super::followed::Followed;
 use super::machine::{Applied, snapshot_meta};
 use super::peer::Own;
@@ -62,6 +64,8 @@ pub(crate) struct Roster {
     renewed: watch::Sender<u64>,
     /// Who is known to follow this node, and since when.
     pub(crate) followed: Followed,
+    pub(crate) distances: Distances,
+    pub(crate) candidacy: Candidacy,
 }
 
 /// How far this node trusts its own memory; `standing` says why.
@@ -176,6 +180,8 @@ impl Roster {
             told: Mutex::default(),
             renewed: watch::channel(0).0,
             followed: Followed::default(),
+            distances: Distances::default(),
+            candidacy: Candidacy::default(),
         }
     }
 

@@ -75,6 +75,11 @@ impl Transfers {
         }
     }
 
+    /// Whether a snapshot is on its way to a node.
+    pub(crate) fn is_under_way(&self, node: u64) -> bool {
+        self.lock().get(&node).is_some_and(|transfer| transfer.under_way)
+    }
+
     /// Forgets all holds: this node does not lead any more.
     pub(crate) fn clear(&self) {
         self.lock().clear();

@@ -27,6 +27,10 @@ type RaftInstant = <Base as AsyncRuntime>::Instant;
 /// Timers are no finer; whoever sleeps for less is not the ticker.
 const FINEST: Duration = Duration::from_millis(1);
 
+/// How much later than the shortest election timeout the answer to a vote still counts: enough for a new connection
+/// at the longest distance. Nothing waits for a vote that does not come.
+pub(crate) const LATE_VOTE_MAX: Duration = Duration::from_secs(3);
+
 tokio::task_local! {
     static PACE: Arc<Pace>;
 }
@@ -77,6 +81,10 @@ impl Pace {
     /// Runs what starts openraft, so that its ticker keeps this pace.
     pub(crate) async fn drive<F: Future>(self: &Arc<Pace>, start: F) -> F::Output {
         PACE.scope(Arc::clone(self), start).await
+    }
+
+    pub(crate) fn heartbeat(&self) -> Duration {
+        self.heartbeat
     }
 
     pub(crate) fn sent(&self) {
@@ -142,7 +150,7 @@ impl Pace {
     }
 }
 
-/// The runtime, but for the sleep of a ticker that was started under a [`Pace`].
+/// The runtime, except for the ticker's sleep and the timeout of votes under a [`Pace`].
 #[derive(Debug)]
 pub(crate) struct Paced(Base);
 
@@ -187,7 +195,9 @@ impl AsyncRuntime for Paced {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Base::timeout(duration, future)
+        // openraft gives the calls of an election, and no others, exactly the shortest election timeout.
+        let is_for_a_vote = PACE.try_with(|pace| pace.election_min == duration).unwrap_or(false);
+        Base::timeout(if is_for_a_vote { duration + LATE_VOTE_MAX } else { duration }, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -79,6 +79,8 @@ struct Platter {
     checkpoint: Option<Pending>,
     /// Multiplies what syncs take.
     slowness: u32,
+    /// No sync ends before this time of the simulation.
+    stalled_until: Duration,
     /// Drawn when the disk was new.
     incarnation: u64,
     /// Whether another disk has been where this one is, so that it may lack what that one had.
@@ -100,6 +102,7 @@ impl DataDir {
             applied_index: 0,
             checkpoint: None,
             slowness: 1,
+            stalled_until: Duration::ZERO,
             incarnation,
             may_lack: false,
             life: OwnLife::default(),
@@ -126,6 +129,7 @@ impl DataDir {
             applied_index: platter.applied_index,
             checkpoint: platter.checkpoint.clone(),
             slowness: 1,
+            stalled_until: Duration::ZERO,
             incarnation: platter.incarnation,
             may_lack: true,
             life: OwnLife { is_copy: true, ..platter.life.clone() },
@@ -213,6 +217,11 @@ impl DataDir {
         self.lock().slowness = slowness;
     }
 
+    /// Lets no sync that begins from now on end within this time.
+    pub(crate) fn stall(&self, lasts: Duration) {
+        self.lock().stalled_until = runtime::since_start() + lasts;
+    }
+
     /// What the end of the process or of the power makes of what was not synced. Call it once the
     /// process is dead.
     pub(crate) fn crash(&self) {
@@ -247,7 +256,8 @@ impl DataDir {
     fn sync_time(&self) -> Duration {
         let mut platter = self.lock();
         let range = if platter.random.random_ratio(1, STALL_ONE_IN) { STALL } else { SYNC };
-        platter.random.random_range(range) * platter.slowness
+        let stalled = platter.stalled_until.saturating_sub(runtime::since_start());
+        stalled + platter.random.random_range(range) * platter.slowness
     }
 }
 
@@ -415,6 +425,10 @@ impl LogStore {
             found.push((*index, entry.clone()));
         }
         Ok(found)
+    }
+
+    pub(crate) fn sync_time(&self) -> Option<Duration> {
+        None
     }
 
     pub(crate) fn in_memory_from(&self) -> u64 {

@@ -53,6 +53,14 @@ impl World {
         }
     }
 
+    /// Lets a machine's disk finish no sync for so long.
+    pub fn stall_disk(&self, id: u64, lasts: Duration) {
+        self.note(format_args!("disk of n{id} stalls for {lasts:?}"));
+        if let Some(machine) = lock(&self.machines).get(&id) {
+            machine.disk.stall(lasts);
+        }
+    }
+
     /// What is wrong with the last entry that a node has applied, if less than a majority of the
     /// voters have it on disk. Entries from before a disk was exchanged do not count: they may be gone
     /// from there.

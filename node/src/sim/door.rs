@@ -11,6 +11,7 @@ use holdfast_proto::peer;
 use super::way::Failure;
 use crate::leadership::Leader;
 use crate::node::Node;
+use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::network::Peers;
 use crate::raft::roster::{Asks, Caller, Start, Unwelcome};
 use crate::runtime::{self, Host};
@@ -112,7 +113,7 @@ impl Door {
             return Ok(());
         }
         let Some(member) = roster.member(id) else { return Ok(()) };
-        let deadline = runtime::now() + HELLO_MAX;
+        let deadline = roster.distances.deadline(id, HELLO_MAX, DIAL_TRIPS);
         for endpoint in roster.endpoints(id) {
             let Ok(hello) = peers.ask_who(&endpoint, deadline).await else { continue };
             let is_it = hello.node_id == id && hello.incarnation == member.incarnation;

@@ -38,6 +38,8 @@ pub(super) struct Links {
 struct Inner {
     random: SmallRng,
     links: BTreeMap<(u64, u64), Link>,
+    /// Round trips, by the lower and the higher machine. Healing does not bring machines closer.
+    distances: BTreeMap<(u64, u64), Duration>,
 }
 
 /// One direction between two nodes.
@@ -50,7 +52,8 @@ struct Link {
 
 impl Links {
     pub(super) fn new(seed: u64) -> Links {
-        let inner = Inner { random: SmallRng::seed_from_u64(seed), links: BTreeMap::new() };
+        let (links, distances) = Default::default();
+        let inner = Inner { random: SmallRng::seed_from_u64(seed), links, distances };
         Links { inner: Mutex::new(inner), healed: Notify::new() }
     }
 
@@ -68,6 +71,14 @@ impl Links {
         self.lock().links.entry((from, to)).or_default().slow = slow;
     }
 
+    pub(super) fn set_round_trip(&self, one: u64, other: u64, round_trip: Duration) {
+        self.lock().distances.insert((one.min(other), one.max(other)), round_trip);
+    }
+
+    pub(super) fn round_trip(&self, one: u64, other: u64) -> Duration {
+        self.lock().distances.get(&(one.min(other), one.max(other))).copied().unwrap_or_default()
+    }
+
     /// Puts every link in order.
     pub(super) fn heal(&self) {
         self.lock().links.clear();
@@ -76,7 +87,7 @@ impl Links {
 
     /// Takes what a message takes that was sent at this time; fails if it never arrives.
     pub(super) async fn cross(&self, from: u64, to: u64, sent: Duration) -> Result<(), Broken> {
-        let arrives = sent + self.delay(from, to);
+        let arrives = sent + self.round_trip(from, to) / 2 + self.delay(from, to);
         runtime::sleep(arrives.saturating_sub(runtime::since_start())).await;
         let given_up = runtime::now() + SILENCE_MAX;
         loop {

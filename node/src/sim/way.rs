@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::World;
 use super::door::Door;
 use crate::node::Node;
+use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::roster::{Asks, Caller, Roster, Start};
 use crate::runtime::{self, Instant};
 
@@ -72,7 +73,7 @@ impl Way {
         self.from
     }
 
-    async fn line(&self) -> Result<Line, Failure> {
+    pub(crate) async fn line(&self) -> Result<Line, Failure> {
         let mut line = self.line.lock().await;
         if let Some(open) = &*line
             && self.is_newest(open.nonce)
@@ -115,7 +116,8 @@ impl Way {
     async fn dial_at(&self, endpoint: &str) -> Result<Line, String> {
         let greeting = self.roster.greeting(Some(self.to));
         let greeted = hello(&self.world, self.from, endpoint, greeting);
-        let answer = runtime::until(runtime::now() + DIAL_MAX, greeted).await;
+        let deadline = self.roster.distances.deadline(self.to, DIAL_MAX, DIAL_TRIPS);
+        let answer = runtime::until(deadline, greeted).await;
         let hello = answer.unwrap_or_else(|| Err(format!("{endpoint}: no answer")))?;
         if !plant::is(Plant::TargetNotChecked) {
             let recognised = self.roster.recognise(self.to, endpoint, &hello);
@@ -200,6 +202,10 @@ pub(crate) async fn hello(
     endpoint: &str,
     greeting: peer::HelloRequest,
 ) -> Result<peer::HelloResponse, String> {
+    // The handshakes of TCP and TLS. Near links are not worth their messages.
+    if let Some(listener) = world.listener(endpoint) {
+        runtime::sleep(world.round_trip(from, listener.machine) * (DIAL_TRIPS - 1)).await;
+    }
     let greeted =
         carry(world, from, endpoint, None, "hello", async move |door| Ok(door.hello(&greeting)));
     greeted.await.map_err(|failure| format!("{endpoint}: {failure}"))
@@ -263,7 +269,18 @@ pub(crate) fn pipe<T: Send + 'static>(
     to: u64,
     kind: &'static str,
 ) -> (Inlet<T>, Outlet<T>) {
-    let (put, mut taken) = mpsc::unbounded_channel::<(Duration, T)>();
+    let (put, taken) = mpsc::unbounded_channel();
+    (Inlet(put), carry_all(world, from, to, kind, taken))
+}
+
+/// The far end of a [`pipe`] whose messages come with the times at which they were sent.
+pub(crate) fn carry_all<T: Send + 'static>(
+    world: &Arc<World>,
+    from: u64,
+    to: u64,
+    kind: &'static str,
+    mut taken: mpsc::UnboundedReceiver<(Duration, T)>,
+) -> Outlet<T> {
     let (arrived, out) = mpsc::unbounded_channel();
     let world = Arc::clone(world);
     runtime::spawn_outside(async move {
@@ -276,7 +293,7 @@ pub(crate) fn pipe<T: Send + 'static>(
         // That it has ended is a message as well; if that is lost, silence says it.
         let _ = world.cross(from, to, kind, runtime::since_start()).await;
     });
-    (Inlet(put), out)
+    out
 }
 
 /// The end of a stream where messages are put in.

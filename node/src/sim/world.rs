@@ -162,12 +162,23 @@ impl World {
         self.links.slow(from, to, by);
     }
 
+    /// Places two machines so far apart, until they are placed anew.
+    pub fn set_round_trip(&self, one: u64, other: u64, round_trip: Duration) {
+        self.note(format_args!("n{one} and n{other} are {round_trip:?} apart"));
+        self.links.set_round_trip(one, other, round_trip);
+    }
+
+    pub(crate) fn round_trip(&self, one: u64, other: u64) -> Duration {
+        self.links.round_trip(one, other)
+    }
+
     /// Puts all links and disks in order.
     pub fn heal(&self) {
         self.note(format_args!("heal"));
         self.links.heal();
         for machine in lock(&self.machines).values() {
             machine.disk.set_slowness(1);
+            machine.disk.stall(Duration::ZERO);
         }
     }
 

@@ -260,6 +260,11 @@ impl LogStore {
         &self.0.shared.group_commits
     }
 
+    /// The mean time of recent syncs; `None` before the first.
+    pub(crate) fn sync_time(&self) -> Option<std::time::Duration> {
+        self.group_commits().recent()
+    }
+
     /// Writes what is queued, syncs, and ends the thread; later calls fail.  Blocks.
     pub fn shutdown(&self) {
         self.0.shutdown();

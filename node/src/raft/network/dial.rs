@@ -14,8 +14,8 @@ use crate::raft::roster::Roster;
 use crate::runtime;
 use crate::security::{Security, certificates};
 
-/// How long a connection may take; a node on the same network answers within milliseconds.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+/// How long each step of a connection may take if the distance is not known: a step is one round trip.
+pub(super) const STEP_MAX: Duration = Duration::from_secs(1);
 /// Pings on every connection, also idle ones: a peer that is gone without a word is noticed after
 /// the sum of the two.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
@@ -42,15 +42,21 @@ pub(crate) enum Expected<'a> {
 
 impl Dialer {
     /// A connection to a peer port, and with TLS the key that the other end has proved. The caller checks it.
-    pub(super) async fn peer(&self, endpoint: &str) -> io::Result<(Channel, Option<String>)> {
-        let (stream, key) = self.secure(reach(endpoint, self.source).await?, None).await?;
+    /// Each step may take as long as `step`.
+    pub(super) async fn peer(
+        &self,
+        endpoint: &str,
+        step: Duration,
+    ) -> io::Result<(Channel, Option<String>)> {
+        let (stream, key) =
+            self.secure(reach(endpoint, self.source, step).await?, None, step).await?;
         let settings = settings()
             .http2_keep_alive_interval(KEEPALIVE_EVERY)
             .keep_alive_timeout(KEEPALIVE_MAX)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
-        Ok((channel(stream, settings).await?, key))
+        Ok((channel(stream, settings, step).await?, key))
     }
 
     /// A connection to a client port.
@@ -63,23 +69,25 @@ impl Dialer {
             Expected::Member(roster) => (Some(roster), None),
             Expected::Certified(ca_hash) => (None, ca_hash),
         };
-        let (stream, key) = self.secure(reach(endpoint, None).await?, ca_hash).await?;
+        let (stream, key) =
+            self.secure(reach(endpoint, None, STEP_MAX).await?, ca_hash, STEP_MAX).await?;
         let is_stranger = |key: String| roster.and_then(|roster| roster.holder(&key)).is_none();
         if ca_hash.is_none() && key.is_some_and(is_stranger) {
             return Err(io::Error::other("the node there does not have the key of a member"));
         }
-        channel(stream, settings()).await
+        channel(stream, settings(), STEP_MAX).await
     }
 
     async fn secure(
         &self,
         stream: TcpStream,
         ca_hash: Option<[u8; 32]>,
+        step: Duration,
     ) -> io::Result<(Box<dyn Transport>, Option<String>)> {
         if !self.security.is_secured() {
             return Ok((Box::new(stream), None));
         }
-        let stream = in_time(tls::connect(stream, self.security.client(ca_hash))).await??;
+        let stream = in_time(step, tls::connect(stream, self.security.client(ca_hash))).await??;
         let key = stream.get_ref().1.peer_certificates().and_then(certificates::fingerprint);
         let key = key.ok_or_else(|| io::Error::other("the node there has no certificate"))?;
         Ok((Box::new(stream), Some(key)))
@@ -92,32 +100,34 @@ fn settings() -> Endpoint {
 }
 
 /// HTTP/2 on this connection and never another: the channel ends for good when the connection breaks.
-async fn channel(stream: Box<dyn Transport>, settings: Endpoint) -> io::Result<Channel> {
+async fn channel(
+    stream: Box<dyn Transport>,
+    settings: Endpoint,
+    step: Duration,
+) -> io::Result<Channel> {
     let mut once = Some(TokioIo::new(stream));
     let connector = tower::service_fn(move |_| {
-        std::future::ready(once.take().ok_or_else(|| io::Error::other("the connection broke")))
+        std::future::ready(once.take().ok_or_else(|| io::Error::other("it was closed")))
     });
-    let channel = in_time(settings.connect_with_connector(connector)).await?;
+    let channel = in_time(step, settings.connect_with_connector(connector)).await?;
     channel.map_err(|error| io::Error::other(deepest_cause(&error)))
 }
 
-async fn in_time<T>(step: impl Future<Output = T>) -> io::Result<T> {
-    runtime::until(runtime::now() + CONNECT_MAX, step)
-        .await
-        .ok_or_else(|| io::Error::other("no answer"))
+async fn in_time<T>(limit: Duration, step: impl Future<Output = T>) -> io::Result<T> {
+    runtime::until(runtime::now() + limit, step).await.ok_or_else(|| io::Error::other("no answer"))
 }
 
 /// Looks the endpoint up and tries each address that it has.
-async fn reach(endpoint: &str, source: Option<IpAddr>) -> io::Result<TcpStream> {
+async fn reach(endpoint: &str, source: Option<IpAddr>, step: Duration) -> io::Result<TcpStream> {
     if endpoint.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
         return Err(io::Error::other("it is not of the form HOST:PORT"));
     }
-    let looked_up = runtime::until(runtime::now() + CONNECT_MAX, lookup_host(endpoint)).await;
+    let looked_up = runtime::until(runtime::now() + step, lookup_host(endpoint)).await;
     let addresses =
         looked_up.unwrap_or_else(|| Err(io::Error::other("cannot look up its name: no answer")))?;
     let mut failed = io::Error::other("its name has no address");
     for address in addresses {
-        let connecting = runtime::until(runtime::now() + CONNECT_MAX, open(address, source)).await;
+        let connecting = runtime::until(runtime::now() + step, open(address, source)).await;
         match connecting.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
             Ok(stream) => return Ok(stream),
             Err(error) => failed = error,
@@ -139,6 +149,6 @@ async fn open(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStre
 }
 
 /// The outer errors only name the layers of the transport.
-fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub(super) fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), deepest_cause)
 }

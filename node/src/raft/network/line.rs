@@ -16,13 +16,14 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::dial::deepest_cause;
 use super::{Dialer, MESSAGE_BYTES_MAX};
 use crate::raft::peer::Own;
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant};
 
-/// How long who answers may take to say who it is.
-const HELLO_MAX: Duration = Duration::from_millis(500);
+/// How long each step of a new connection to a near node may take, `Hello` among them.
+const STEP_MAX: Duration = Duration::from_millis(500);
 
 /// The metadata keys by which calls say who calls whom, and answers who gives them.
 pub(crate) mod keys {
@@ -38,7 +39,7 @@ pub(crate) mod keys {
 /// The way to one member; clones share its connection.
 #[derive(Clone)]
 pub(crate) struct Way {
-    to: u64,
+    pub(super) to: u64,
     roster: Arc<Roster>,
     dialer: Dialer,
     /// Held while it is dialled, so that there is one connection.
@@ -110,7 +111,8 @@ impl Way {
     async fn dial_at(&self, endpoint: &str) -> Result<Line, String> {
         let is_secured = self.dialer.security.is_secured();
         let greeting = self.roster.greeting(Some(self.to));
-        let (channel, hello) = hello(&self.roster, &self.dialer, endpoint, greeting).await?;
+        let step = self.roster.distances.patience(self.to, STEP_MAX, 1);
+        let (channel, hello) = hello(&self.roster, &self.dialer, endpoint, greeting, step).await?;
         let (roster, to, said, place) =
             (Arc::clone(&self.roster), self.to, hello.clone(), endpoint.to_owned());
         let recognised = runtime::blocking(move || roster.recognise(to, &place, &said)).await;
@@ -127,6 +129,19 @@ impl Way {
             names_itself: hello.level >= 2,
             is_secured,
         })
+    }
+
+    /// Carries out a call, and returns its answer if the member has given it.
+    pub(super) async fn call<T, F>(&self, call: impl FnOnce(Line) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<tonic::Response<T>, Status>>,
+    {
+        let line = self.line().await?;
+        let called = call(line.clone()).await.and_then(|response| line.answered(response));
+        if let Err(status) = &called {
+            self.ended(&line, status).await;
+        }
+        called
     }
 
     /// Takes note of how a call on a line ended: one that may be broken is not used again.
@@ -150,7 +165,7 @@ impl Way {
     }
 
     /// Notes that the node cannot be reached now, and why.
-    pub(crate) fn note_unreached(&self, cause: String) {
+    fn note_unreached(&self, cause: String) {
         let mut unreached = self.unreached.lock().expect("no code panics while it holds this lock");
         *unreached = Some((runtime::now(), cause));
     }
@@ -193,6 +208,14 @@ impl Line {
     }
 }
 
+/// Why a call failed, for people. tonic's own messages only name the layer.
+pub(super) fn cause(status: &Status) -> String {
+    match std::error::Error::source(status) {
+        Some(source) => format!("the connection broke: {}", deepest_cause(source)),
+        None => status.message().to_owned(),
+    }
+}
+
 /// A number in the metadata of a call or an answer.
 pub(crate) fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
     metadata.get(key)?.to_str().ok()?.parse().ok()
@@ -216,12 +239,13 @@ async fn greet(
     channel: &Channel,
     own: &Own,
     greeting: peer::HelloRequest,
+    step: Duration,
 ) -> Result<peer::HelloResponse, String> {
     let mut rpc = limited(channel.clone());
     let hello = rpc.hello(signed(own, greeting));
-    match runtime::until(runtime::now() + HELLO_MAX, hello).await {
+    match runtime::until(runtime::now() + step, hello).await {
         Some(Ok(answer)) => Ok(answer.into_inner()),
-        Some(Err(status)) => Err(status.message().to_owned()),
+        Some(Err(status)) => Err(cause(&status)),
         None => Err("connected, but the node does not say who it is".to_owned()),
     }
 }
@@ -232,10 +256,11 @@ pub(super) async fn hello(
     dialer: &Dialer,
     endpoint: &str,
     greeting: peer::HelloRequest,
+    step: Duration,
 ) -> Result<(Channel, peer::HelloResponse), String> {
     let (channel, key) =
-        dialer.peer(endpoint).await.map_err(|error| format!("{endpoint}: {error}"))?;
-    let answer = greet(&channel, roster.own(), greeting).await;
+        dialer.peer(endpoint, step).await.map_err(|error| format!("{endpoint}: {error}"))?;
+    let answer = greet(&channel, roster.own(), greeting, step).await;
     let mut answer = answer.map_err(|cause| format!("{endpoint}: {cause}"))?;
     if let Some(key) = key {
         answer.key = key;

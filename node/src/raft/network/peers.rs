@@ -7,9 +7,10 @@ use std::time::Duration;
 use holdfast_proto::peer;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Dialer;
+use super::dial::STEP_MAX;
 use super::line::{self, Line, Way};
 use crate::raft::peer::{Own, PeerError};
 use crate::raft::roster::Roster;
@@ -50,13 +51,13 @@ impl Peers {
     }
 
     /// A way to a member with a connection of its own.
-    pub(super) fn way(&self, to: u64) -> Way {
+    pub(crate) fn way(&self, to: u64) -> Way {
         Way::new(to, Arc::clone(&self.roster), self.dialer.clone())
     }
 
     /// The way to a member that all small calls share, votes among them: openraft asks for a new client
     /// at each election, and a connection that is there answers sooner.
-    pub(super) fn shared_way(&self, to: u64) -> Way {
+    pub(crate) fn shared_way(&self, to: u64) -> Way {
         let mut ways = self.ways.lock().expect("no code panics while it holds this lock");
         ways.entry(to).or_insert_with(|| self.way(to)).clone()
     }
@@ -71,20 +72,9 @@ impl Peers {
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let way = self.shared_way(node);
-        let carried_out = async {
-            let line = way.line().await?;
-            let called = call(line.clone()).await.and_then(|response| line.answered(response));
-            if let Err(status) = &called {
-                way.ended(&line, status).await;
-            }
-            called
-        };
-        match runtime::until(deadline, carried_out).await {
+        match runtime::until(deadline, self.shared_way(node).call(call)).await {
             Some(Ok(answer)) => Ok(answer),
-            Some(Err(status)) => {
-                Err(PeerError::Failed { node, cause: status.message().to_owned() })
-            }
+            Some(Err(status)) => Err(PeerError::Failed { node, cause: line::cause(&status) }),
             None => Err(PeerError::Failed { node, cause: "no answer in time".to_owned() }),
         }
     }
@@ -136,6 +126,25 @@ impl Peers {
         self.call(node, deadline, async |line| line.rpc().space(line.request(request)).await).await
     }
 
+    /// The reports that another node has, and the round trip of that call. An older release has no reports.
+    pub(crate) async fn report(
+        &self,
+        node: u64,
+    ) -> Result<(peer::ReportResponse, Duration), String> {
+        let way = self.shared_way(node);
+        way.line().await.map_err(|status| line::cause(&status))?;
+        let sent = runtime::now();
+        let called =
+            way.call(async |line| line.rpc().report(line.request(peer::ReportRequest {})).await);
+        match called.await {
+            Ok(reports) => Ok((reports, sent.elapsed())),
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok((Default::default(), sent.elapsed()))
+            }
+            Err(status) => Err(line::cause(&status)),
+        }
+    }
+
     /// Asks who listens at an endpoint, without saying who asks.
     pub(crate) async fn ask_who(
         &self,
@@ -161,7 +170,7 @@ impl Peers {
         greeting: peer::HelloRequest,
         deadline: Instant,
     ) -> Result<peer::HelloResponse, String> {
-        let hello = line::hello(&self.roster, &self.dialer, endpoint, greeting);
+        let hello = line::hello(&self.roster, &self.dialer, endpoint, greeting, STEP_MAX);
         let answered = runtime::until(deadline, hello).await;
         Ok(answered.ok_or_else(|| format!("{endpoint}: no answer in time"))??.1)
     }

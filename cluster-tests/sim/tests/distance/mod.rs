@@ -1,0 +1,129 @@
+//! Nodes that are far apart, disks that stall and hand-overs that fail, case by case and with the default timers (N10).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_machine::{Command, Request, sessions};
+use holdfast_node::sim::{self, Away, World};
+use holdfast_sim::{story, until};
+
+const FARTHEST: Duration = ms(300);
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+/// Puts these nodes so far from all others.
+fn place(world: &World, far: &[u64], round_trip: Duration) {
+    for (one, other) in
+        far.iter().flat_map(|one| world.ids().into_iter().map(|other| (*one, other)))
+    {
+        world.set_round_trip(one, other, round_trip);
+    }
+}
+
+/// Writes at a node until that is acknowledged, then reads there. Returns how long the write took.
+async fn work(world: &Arc<World>, node: u64) -> Duration {
+    let began = sim::now();
+    let open = Command::Session(sessions::Command::Open { idle_ms: 10_000 });
+    let written = world.write(node, Request { origin: None, command: open }, ms(10_000)).await;
+    let (revision, took) = (written.unwrap().revision, sim::now() - began);
+    let read = world.read(node, false, ms(10_000)).await.unwrap();
+    assert!(read.header().revision >= revision);
+    took
+}
+
+async fn settled_leader(world: &Arc<World>) -> (u64, u64) {
+    work(world, 1).await;
+    let leader = world.leader().unwrap();
+    (leader, world.led_term(leader).unwrap())
+}
+
+#[test]
+fn a_delay_that_begins_causes_no_election_and_a_dead_leader_is_replaced() {
+    let layouts = [&[1, 2, 3][..], &[1], &[3]];
+    for (far, round_trip) in
+        layouts.iter().flat_map(|far| [ms(60), ms(160), FARTHEST].map(|it| (far, it)))
+    {
+        story(3, async |world| {
+            // All nodes have met.
+            sim::sleep(ms(2_000)).await;
+            let (leader, term) = settled_leader(world).await;
+            place(world, far, round_trip);
+            for node in (1..=3).cycle().take(12) {
+                let took = work(world, node).await;
+                assert!(took < 3 * round_trip + ms(500), "{far:?} at {round_trip:?}: {took:?}");
+            }
+            // Idle, only heartbeats keep the term.
+            sim::sleep(ms(3_000)).await;
+            assert_eq!(settled_leader(world).await, (leader, term), "{far:?} at {round_trip:?}");
+            world.crash(leader);
+            let took = work(world, leader % 3 + 1).await;
+            assert!(took < 12 * round_trip + ms(1_000), "{far:?} at {round_trip:?}: {took:?}");
+        });
+    }
+}
+
+#[test]
+fn a_far_node_does_not_slow_the_election_between_near_ones() {
+    story(5, async |world| {
+        place(world, &[2], FARTHEST);
+        sim::sleep(ms(4_000)).await;
+        world.crash(settled_leader(world).await.0);
+        let took = work(world, 3).await;
+        assert!(took < ms(800), "{took:?}");
+    });
+}
+
+#[test]
+fn a_late_answer_does_not_confirm_a_later_read() {
+    story(3, async |world| {
+        let (leader, _) = settled_leader(world).await;
+        place(world, &[leader], FARTHEST);
+        sim::sleep(ms(1_000)).await;
+        // Answers arrive all the time, but none to a heartbeat that was sent since the read began.
+        let began = sim::now();
+        world.read(leader, false, ms(10_000)).await.unwrap();
+        assert!(sim::now() - began >= FARTHEST, "{:?}", sim::now() - began);
+    });
+}
+
+#[test]
+fn a_far_node_learns_that_its_disk_is_outdated_before_it_takes_calls() {
+    story(3, async |world| {
+        // The members are in the state on disk.
+        sim::sleep(ms(2_000)).await;
+        let older = world.copy_disk(2).unwrap();
+        world.crash(2);
+        world.start(2, false).await;
+        work(world, 2).await;
+        world.crash(2);
+        world.swap_disk(2, older);
+        place(world, &[2], FARTHEST);
+        world.start(2, false).await;
+        assert_eq!(world.lead(2), None);
+        until("n2 is told", || matches!(world.away(2), Some(Away::Forgot(_)))).await;
+    });
+}
+
+// The leader refused all writes from then on, and its heartbeats kept the others from electing.
+#[test]
+fn a_hand_over_to_a_node_that_dies_ends_in_an_election() {
+    story(3, async |world| {
+        let (leader, _) = settled_leader(world).await;
+        let others = || (1..=3).filter(|id| *id != leader);
+        // Whichever is the heir, it hears nothing of that.
+        others().for_each(|id| world.cut(leader, id));
+        let moving = Arc::clone(world);
+        sim::spawn(async move { moving.move_lead(leader).await });
+        sim::sleep(ms(100)).await;
+        others().for_each(|id| world.crash(id));
+        world.heal();
+        sim::sleep(ms(500)).await;
+        for id in others() {
+            world.start(id, false).await;
+        }
+        let took = work(world, leader).await;
+        assert!(took < ms(2_000), "{took:?}");
+    });
+}

@@ -1,0 +1,212 @@
+//! Nodes that are far apart. The simulation has the exact cases, with the default timers. // N10
+//!
+//! At 1cde42b, a round trip above the heartbeat interval of 50 ms stopped all writes.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::{Client, Instance, LeaseHolder, Opened};
+use holdfast_cluster_tests::{
+    Cluster, HANG, Options, Percentiles, bound, is_timed, millis, released, report, scale,
+    serve_until_end, skip, timed,
+};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+const FARTHEST_MS: u64 = 300;
+
+/// Who is far from the others.
+#[derive(Clone, Copy, Debug)]
+enum Far {
+    All,
+    Leader,
+    Follower,
+}
+
+/// Each client stays with its node.
+fn options() -> Options {
+    let env = vec![("HOLDFAST_HEARTBEAT_MS".to_owned(), "50".to_owned())];
+    Options { network: true, hide_endpoints: true, env, ..Options::electing() }
+}
+
+/// The network adds the delays of both ends, in each direction.
+async fn place(cluster: &Cluster, far: Far, round_trip_ms: u64) -> anyhow::Result<()> {
+    let (nodes, by) = match far {
+        Far::All => (vec![0, 1, 2], round_trip_ms.div_ceil(4)),
+        Far::Leader => (vec![cluster.leader().await?], round_trip_ms.div_ceil(2)),
+        Far::Follower => (vec![cluster.follower().await?], round_trip_ms.div_ceil(2)),
+    };
+    for node in nodes {
+        let slowed = cluster.network().change(|rules| rules.slow(node as u64 + 1, millis(by)));
+        ensure!(slowed.is_ok(), "{by} ms is too slow");
+    }
+    Ok(())
+}
+
+/// Writes a value and reads it back until it is told to stop; returns how long each pair took.
+async fn work(
+    client: Client,
+    name: String,
+    stop: watch::Receiver<bool>,
+) -> anyhow::Result<Vec<Duration>> {
+    let state = client.state();
+    let object = state.get_object_id(&name, "Test").await?;
+    let mut took = Vec::new();
+    while !*stop.borrow() || took.len() < 2 {
+        let (began, value) = (Instant::now(), took.len().to_string());
+        state.set(object, "key", value.clone()).await?;
+        let read = state.get(object, "key").await?.context("it was written")?;
+        ensure!(read.bytes == value.into_bytes(), "a stale read: {read:?}");
+        took.push(began.elapsed());
+        sleep(millis(50)).await;
+    }
+    Ok(took)
+}
+
+async fn lease(client: &Client, name: &str) -> anyhow::Result<LeaseHolder> {
+    let ttl = Duration::from_secs(timed(3, 60));
+    match LeaseHolder::open(client, name, &Instance::random(), ttl).await? {
+        Opened::Granted(holder) => Ok(holder),
+        Opened::HeldBy(other) => anyhow::bail!("{name} is taken: {other:?}"),
+    }
+}
+
+/// Works through each node while the delay begins, and for a minute after. Then kills the leader.
+async fn works_and_fails_over(far: Far, round_trip_ms: u64) -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, options()).await?;
+    let term = cluster.status(cluster.leader().await?).await?.header.term;
+    let (stop, stopped) = watch::channel(false);
+    let (mut workers, mut leases) = (Vec::new(), Vec::new());
+    for node in 0..3 {
+        let (client, name) = (cluster.client_only(node), format!("at-{node}"));
+        leases.push(lease(&client, &name).await?);
+        workers.push(tokio::spawn(work(client, name, stopped.clone())));
+    }
+    place(&cluster, far, round_trip_ms).await?;
+    sleep(Duration::from_secs(scale(60, 2))).await;
+    stop.send_replace(true);
+    let mut took = Vec::new();
+    for worker in workers {
+        took.extend(worker.await??);
+    }
+    leases.iter().try_for_each(LeaseHolder::check)?;
+    let leader = cluster.leader().await?;
+    let now = cluster.status(leader).await?.header.term;
+    ensure!(now == term || !is_timed(), "an election: term {now} after {term}");
+
+    let client = cluster.client_only((leader + 1) % 3);
+    let object = client.state().get_object_id("after", "Test").await?;
+    let killed = Instant::now();
+    cluster.kill(leader);
+    client.state().set(object, "key", "1").await?;
+    let resumed = killed.elapsed();
+    ensure!(client.state().get(object, "key").await?.is_some(), "the write is gone");
+    lease(&client, "after").await?.close().await?;
+    let took = Percentiles::of(took);
+    let figures = format!("write and read: {took}; kill to first write: {resumed:.2?}");
+    report(&format!("{far:?} at {round_trip_ms} ms"), figures);
+    ensure!(resumed < bound(millis(1000 + 20 * round_trip_ms)), "{resumed:?}");
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_reads_and_leases_go_on_at_a_distance() -> anyhow::Result<()> {
+    let layouts = scale(&[Far::All, Far::Leader, Far::Follower][..], &[Far::All]);
+    for round_trip_ms in scale(&[1, 60, 160, FARTHEST_MS][..], &[FARTHEST_MS]) {
+        let runs = layouts.iter().map(async |far| {
+            let run = tokio::spawn(works_and_fails_over(*far, *round_trip_ms));
+            run.await?.with_context(|| format!("{far:?} at {round_trip_ms} ms"))
+        });
+        futures::future::try_join_all(runs).await?;
+    }
+    Ok(())
+}
+
+// A node that starts waited 300 ms for what the others have heard from it, which is less than a connection takes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> anyhow::Result<()> {
+    // TLS adds a round trip to each connection.
+    let options = Options { network: true, secured: true, ..Options::default() };
+    let cluster = Cluster::start(3, options).await?;
+    let node = cluster.follower().await?;
+    let (dir, older) = (cluster.data_dir(node), cluster.dir().join("older"));
+    // In good order, so that the state on disk names the members.
+    cluster.term(node)?;
+    cluster.wait_end(node, HANG).await?;
+    ensure!(Command::new("cp").arg("-a").args([&dir, &older]).status()?.success(), "cp");
+    cluster.start_node(node)?;
+    cluster.settled().await?;
+    cluster.kill(node);
+    std::fs::remove_dir_all(&dir)?;
+    std::fs::rename(&older, &dir)?;
+    place(&cluster, Far::All, FARTHEST_MS).await?;
+    let args = [cluster.serve_args(node), vec!["--moved".to_owned()]].concat();
+    let ended = serve_until_end(&args.iter().map(String::as_str).collect::<Vec<_>>(), &[], HANG)?;
+    ensure!(ended.stderr.contains("error[outdated-directory]"), "{ended:?}");
+    ensure!(!is_timed() || !ended.stderr.contains("serves clients"), "{ended:?}");
+    cluster.finish().await
+}
+
+/// The time from the leader's end, or its freeze, to the next acknowledged write.
+async fn fail_over(cluster: &Cluster, freezes: bool) -> anyhow::Result<Duration> {
+    let (leader, state) = (cluster.leader().await?, cluster.client().state());
+    let object = state.get_object_id("fail-over", "Test").await?;
+    let through = cluster.client_only((leader + 1) % 3).state();
+    through.set(object, "key", "1").await?;
+    let began = Instant::now();
+    match freezes {
+        true => cluster.pause(leader)?,
+        false => cluster.kill(leader),
+    }
+    through.set(object, "key", "2").await?;
+    let took = began.elapsed();
+    cluster.kill(leader);
+    cluster.start_node(leader)?;
+    cluster.settled().await?;
+    Ok(took)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn near_nodes_fail_over_as_fast_as_in_the_last_release() -> anyhow::Result<()> {
+    let release = match released("1cde42b") {
+        Ok(release) => release,
+        Err(why) => return skip(&why),
+    };
+    let start = |program| {
+        Cluster::start(3, Options { program, hide_endpoints: true, ..Options::electing() })
+    };
+    let clusters = [start(Some(release)).await?, start(None).await?];
+    for freezes in timed(&[false, true][..], &[false]) {
+        let mut took = [Vec::new(), Vec::new()];
+        for _ in 0..timed(21, 1) {
+            for (cluster, took) in clusters.iter().zip(&mut took) {
+                took.push(fail_over(cluster, *freezes).await?);
+            }
+        }
+        let [before, now] = took.map(Percentiles::of);
+        let how = if *freezes { "frozen" } else { "killed" };
+        report(&format!("leader {how} on loopback"), format!("1cde42b: {before}; now: {now}"));
+        ensure!(now.median() < bound(before.median() * 5 / 4 + millis(10)), "{before}; {now}");
+    }
+    for cluster in clusters {
+        cluster.finish().await?;
+    }
+    Ok(())
+}
+
+// The leader accepted, refused all writes from then on, and kept the others from electing.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lead_is_not_moved_to_a_dead_node() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    let (leader, dead) = (cluster.leader().await?, cluster.follower().await?);
+    cluster.kill(dead);
+    let lost = format!("lost n{}", dead + 1);
+    cluster.wait(&lost, async || cluster.log(leader).ok()?.contains(&lost).then_some(())).await?;
+    let moved = cluster.client().cluster().move_lead(Some(dead as u64 + 1)).await;
+    let refusal = moved.err().context("it was accepted")?;
+    ensure!(refusal.reason() == Some("MEMBER_AWAY"), "{refusal}");
+    cluster.written_everywhere().await?;
+    ensure!(cluster.leader().await? == leader, "the lead has moved");
+    cluster.finish().await
+}

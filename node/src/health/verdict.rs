@@ -1,0 +1,302 @@
+//! The verdict on a cluster, as a pure function of its nodes' reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_proto::v1::{
+    BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Verdict,
+};
+
+/// A link is broken if it has failed for so long, in milliseconds, while the leader has reached both of its ends for
+/// the second time. Otherwise its node may only be slow to notice that the other end is back.
+const FAILING_MS_MIN: u64 = 2000;
+const REACHED_MS_MIN: u64 = 5000;
+
+/// What one node knows.
+pub(super) struct Facts<'a> {
+    pub(super) own: u64,
+    pub(super) members: &'a [u64],
+    /// Two sets while the voters change; each needs a majority.
+    pub(super) voters: &'a [BTreeSet<u64>],
+    /// The own report, and the recent ones of others.
+    pub(super) reports: &'a BTreeMap<u64, NodeReport>,
+}
+
+impl Facts<'_> {
+    pub(super) fn judge(&self) -> ClusterHealth {
+        let term = self.reports.values().map(|report| report.term).max().unwrap_or(0);
+        let leaders = self.reports.values().filter(|report| report.leader_id == report.node_id);
+        let leader = leaders.max_by_key(|report| report.term);
+        match leader {
+            Some(leader) if leader.node_id == self.own || self.has_quorum(leader) => {
+                self.led_by(leader)
+            }
+            Some(_) | None => {
+                let members = self.members.iter().map(|id| self.unled(*id)).collect();
+                let verdict =
+                    if self.can_judge() { Verdict::NoQuorum } else { Verdict::Unspecified };
+                ClusterHealth { verdict: verdict.into(), term, members, ..ClusterHealth::default() }
+            }
+        }
+    }
+
+    /// False if this node does not know the members yet, or follows a leader whose report it cannot have: one of an
+    /// older release, or one that was elected after its last report.
+    fn can_judge(&self) -> bool {
+        let Some(own) = self.reports.get(&self.own) else { return false };
+        let is_reached = self.link(self.own, own.leader_id).is_none_or(|link| !link.failing);
+        let has_told =
+            self.reports.get(&own.leader_id).is_some_and(|it| it.leader_id == it.node_id);
+        self.members.contains(&self.own) && (own.leader_id == 0 || has_told || !is_reached)
+    }
+
+    /// Whether enough voters acknowledge a leader's entries, as far as it and they have told.
+    fn has_quorum(&self, leader: &NodeReport) -> bool {
+        let acknowledges = |id: u64| {
+            let has_left = self.reports.get(&id).is_some_and(|report| {
+                let is_later = report.term > leader.term || report.age_ms < leader.age_ms;
+                is_later && report.leader_id != leader.node_id
+            });
+            let keeps_up = follower(leader, id).is_some_and(|it| it.error.is_empty() && !it.behind);
+            id == leader.node_id || (keeps_up && !has_left)
+        };
+        self.spare(acknowledges).is_some()
+    }
+
+    fn led_by(&self, leader: &NodeReport) -> ClusterHealth {
+        let members: Vec<_> = self.members.iter().map(|id| self.led(leader, *id)).collect();
+        let is_sound = |member: &&MemberHealth| member.state() == MemberState::Sound;
+        let sound: BTreeSet<u64> = members.iter().filter(is_sound).map(|it| it.node_id).collect();
+        let has_alarm = members.iter().flat_map(|it| &it.report).any(|it| !it.alarms.is_empty());
+        let verdict = if !self.has_quorum(leader) {
+            Verdict::NoQuorum
+        } else if sound.len() < members.len() || has_alarm {
+            Verdict::Degraded
+        } else {
+            Verdict::Healthy
+        };
+        let broken_links = self.broken_links(leader);
+        ClusterHealth {
+            verdict: verdict.into(),
+            can_lose: self.can_lose(&sound, &broken_links),
+            leader_id: leader.node_id,
+            term: leader.term,
+            members,
+            broken_links,
+        }
+    }
+
+    /// A member as its leader and the member itself see it.
+    fn led(&self, leader: &NodeReport, id: u64) -> MemberHealth {
+        // What a node said before the election is no longer true.
+        let report = self.reports.get(&id).filter(|report| report.term >= leader.term);
+        let not_ready = report.map_or("", |report| &report.not_ready);
+        match follower(leader, id) {
+            Some(follower) if !follower.error.is_empty() => MemberHealth {
+                silent_ms: follower.silent_ms,
+                ..self.member(id, MemberState::Silent, &follower.error)
+            },
+            Some(_) | None if !not_ready.is_empty() => {
+                self.member(id, MemberState::NotReady, not_ready)
+            }
+            Some(follower) if !follower.behind => self.member(id, MemberState::Sound, ""),
+            None if id == leader.node_id => self.member(id, MemberState::Sound, ""),
+            Some(_) | None => self.member(id, MemberState::NotReady, "it is catching up"),
+        }
+    }
+
+    /// A member as this node sees it.
+    fn unled(&self, id: u64) -> MemberHealth {
+        let report = self.reports.get(&id);
+        let is_silent =
+            |link: &&Link| link.failing && report.is_none_or(|it| it.age_ms >= link.since_ms);
+        if let Some(link) = self.link(self.own, id).filter(is_silent) {
+            let member = self.member(id, MemberState::Silent, &link.last_error);
+            return MemberHealth { silent_ms: link.since_ms, ..member };
+        }
+        let not_ready =
+            report.map(|report| report.not_ready.as_str()).filter(|why| !why.is_empty());
+        self.member(
+            id,
+            MemberState::NotReady,
+            not_ready.unwrap_or("no leader with a majority is known"),
+        )
+    }
+
+    fn member(&self, id: u64, state: MemberState, problem: &str) -> MemberHealth {
+        MemberHealth {
+            node_id: id,
+            voter: self.voters.iter().any(|voters| voters.contains(&id)),
+            state: state.into(),
+            problem: problem.to_owned(),
+            silent_ms: 0,
+            report: self.reports.get(&id).cloned(),
+        }
+    }
+
+    fn broken_links(&self, leader: &NodeReport) -> Vec<BrokenLink> {
+        let is_reached = |id: &u64| {
+            let works = |link: &Link| !link.failing && link.since_ms >= REACHED_MS_MIN;
+            let answers = follower(leader, *id).is_some_and(|follower| follower.error.is_empty());
+            *id == leader.node_id || (answers && self.link(leader.node_id, *id).is_some_and(works))
+        };
+        let reached: Vec<u64> = self.members.iter().copied().filter(is_reached).collect();
+        let pairs = reached.iter().flat_map(|from| reached.iter().map(move |to| (*from, *to)));
+        let broken = |(from_node_id, to_node_id)| {
+            let link = self.link(from_node_id, to_node_id)?;
+            let error = link.last_error.clone();
+            let is_broken = link.failing && link.since_ms >= FAILING_MS_MIN;
+            is_broken.then_some(BrokenLink { from_node_id, to_node_id, error })
+        };
+        pairs.filter_map(broken).collect()
+    }
+
+    /// `n` voters may fail if `n + 1` sound ones could each lead with `n` votes to spare: one of them survives.
+    fn can_lose(&self, sound: &BTreeSet<u64>, broken: &[BrokenLink]) -> u32 {
+        let is_broken =
+            |from, to| broken.iter().any(|it| (it.from_node_id, it.to_node_id) == (from, to));
+        let candidates = sound.iter().filter(|id| self.voters.iter().any(|set| set.contains(id)));
+        let spare = |from: &u64| self.spare(|to| sound.contains(&to) && !is_broken(*from, to));
+        let spares: Vec<usize> = candidates.filter_map(spare).collect();
+        let may_fail = |n: &usize| spares.iter().filter(|spare| *spare >= n).count() > *n;
+        u32::try_from((1..).take_while(may_fail).count()).unwrap_or(u32::MAX)
+    }
+
+    /// How many more voters count than a quorum needs; `None` if they are no quorum.
+    fn spare(&self, counts: impl Fn(u64) -> bool) -> Option<usize> {
+        let spare = |voters: &BTreeSet<u64>| {
+            voters.iter().filter(|id| counts(**id)).count().checked_sub(voters.len() / 2 + 1)
+        };
+        self.voters.iter().map(spare).min().flatten()
+    }
+
+    fn link(&self, from: u64, to: u64) -> Option<&Link> {
+        self.reports.get(&from)?.links.iter().find(|link| link.node_id == to)
+    }
+}
+
+fn follower(leader: &NodeReport, id: u64) -> Option<&Follower> {
+    leader.followers.iter().find(|follower| follower.node_id == id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Voters 1 to `size` that all follow n1, as n2 knows them.
+    struct Cluster(BTreeMap<u64, NodeReport>, u64);
+
+    impl Cluster {
+        fn of(size: u64) -> Cluster {
+            let others = |id| (1..=size).filter(move |other| *other != id);
+            let link = |node_id| Link { node_id, since_ms: REACHED_MS_MIN, ..Link::default() };
+            let follower = |node_id| Follower { node_id, ..Follower::default() };
+            let report = |node_id| NodeReport {
+                node_id,
+                age_ms: if node_id == 2 { 0 } else { 100 },
+                term: 7,
+                leader_id: 1,
+                links: others(node_id).map(link).collect(),
+                followers: others(1).filter(|_| node_id == 1).map(follower).collect(),
+                ..NodeReport::default()
+            };
+            Cluster((1..=size).map(|id| (id, report(id))).collect(), size)
+        }
+
+        fn report(&mut self, id: u64) -> &mut NodeReport {
+            self.0.get_mut(&id).expect("it has reported")
+        }
+
+        fn follower(&mut self, id: u64) -> &mut Follower {
+            self.report(1).followers.iter_mut().find(|it| it.node_id == id).expect("a follower")
+        }
+
+        fn cut(&mut self, from: u64, to: u64) {
+            let links = self.report(from).links.iter_mut();
+            links.filter(|link| link.node_id == to).for_each(|link| link.failing = true);
+        }
+
+        fn health(&self) -> ClusterHealth {
+            let members: Vec<u64> = (1..=self.1).collect();
+            let voters = [members.iter().copied().collect()];
+            Facts { own: 2, members: &members, voters: &voters, reports: &self.0 }.judge()
+        }
+
+        fn verdict(&self) -> (Verdict, u32) {
+            (self.health().verdict(), self.health().can_lose)
+        }
+    }
+
+    // N11
+    #[test]
+    fn sound_voters_beyond_a_majority_may_fail() {
+        let verdicts = [2, 3, 4, 5].map(|size| Cluster::of(size).verdict());
+        assert_eq!(verdicts, [0, 1, 1, 2].map(|spare| (Verdict::Healthy, spare)));
+    }
+
+    // N11
+    #[test]
+    fn a_member_that_is_silent_or_behind_is_no_spare() {
+        let mut cluster = Cluster::of(5);
+        cluster.report(3).not_ready = "this node is catching up".to_owned();
+        assert_eq!(cluster.verdict(), (Verdict::Degraded, 1));
+        cluster.follower(4).error = "refused".to_owned();
+        assert_eq!(cluster.verdict(), (Verdict::Degraded, 0));
+        assert_eq!(cluster.health().members[3].state(), MemberState::Silent);
+        cluster.follower(3).behind = true;
+        cluster.follower(5).behind = true;
+        assert_eq!(cluster.verdict(), (Verdict::NoQuorum, 0));
+    }
+
+    // N11
+    #[test]
+    fn a_complaint_from_before_the_election_does_not_count() {
+        let mut cluster = Cluster::of(3);
+        cluster.report(3).not_ready = "no leader is known".to_owned();
+        assert_eq!(cluster.verdict(), (Verdict::Degraded, 0));
+        cluster.report(3).term = 6;
+        assert_eq!(cluster.verdict(), (Verdict::Healthy, 1));
+    }
+
+    // N11
+    #[test]
+    fn an_alarm_of_any_member_degrades() {
+        let mut cluster = Cluster::of(3);
+        cluster.report(3).alarms.push("disk-low: 1 byte".to_owned());
+        assert_eq!(cluster.verdict(), (Verdict::Degraded, 1));
+    }
+
+    // N11
+    #[test]
+    fn followers_that_cannot_reach_each_other_cannot_replace_the_leader() {
+        let mut cluster = Cluster::of(3);
+        cluster.cut(2, 3);
+        assert_eq!(cluster.verdict(), (Verdict::Healthy, 1), "n3 can still ask n2");
+        cluster.cut(3, 2);
+        assert_eq!(cluster.verdict(), (Verdict::Healthy, 0));
+        assert_eq!(cluster.health().broken_links.len(), 2);
+        cluster.report(1).links[1].since_ms = REACHED_MS_MIN - 1;
+        assert_eq!(cluster.verdict(), (Verdict::Healthy, 1), "n3 has just come back");
+    }
+
+    // N11
+    #[test]
+    fn the_last_report_of_a_frozen_leader_counts_for_less_than_newer_ones() {
+        let mut cluster = Cluster::of(3);
+        cluster.report(1).age_ms = 900;
+        cluster.cut(2, 1);
+        cluster.report(2).leader_id = 0;
+        assert_eq!(cluster.verdict().0, Verdict::Healthy, "n3 still follows");
+        cluster.report(3).leader_id = 0;
+        assert_eq!(cluster.verdict(), (Verdict::NoQuorum, 0));
+    }
+
+    #[test]
+    fn a_leader_that_answers_without_a_report_is_not_judged() {
+        let mut cluster = Cluster::of(3);
+        cluster.0.remove(&1);
+        assert_eq!(cluster.verdict().0, Verdict::Unspecified);
+        cluster.cut(2, 1);
+        assert_eq!(cluster.verdict().0, Verdict::NoQuorum);
+        assert_eq!(cluster.health().members[0].state(), MemberState::Silent);
+    }
+}

@@ -1,0 +1,119 @@
+//! Holds elections back for as long as the links need.
+//!
+//! openraft's election timeouts are fixed, and at a distance they end before an answer can arrive. But each election
+//! that they start begins with a pre-vote, which changes nothing. So a pre-vote that comes too early for the measured
+//! links is not sent, and openraft tries again. Between near nodes the timeouts are always the longer wait.
+//!
+//! Only liveness depends on this module.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use crate::runtime::{self, Instant};
+
+/// For how many round trips a node waits for the leader that it heard, or the candidate that it voted for. TCP
+/// needs about two to resend a lost packet.
+pub(crate) const LEADER_TRIPS: u32 = 4;
+/// For how many round trips a node waits for a voter's answer before it asks that voter again.
+pub(crate) const ANSWER_TRIPS: u32 = 2;
+
+/// When this node may ask for votes.
+#[derive(Default)]
+pub(crate) struct Candidacy(Mutex<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    /// The leader that was last heard, or the candidate that last got this node's vote.
+    awaited: Option<(u64, Instant)>,
+    /// When each voter was last asked.
+    asked: BTreeMap<u64, Instant>,
+    /// When this node last granted a pre-vote to a node with a lower id.
+    yielded: Option<Instant>,
+    /// The last term that this node stood in, and the number of such terms.
+    campaigns: (u64, u64),
+}
+
+impl Candidacy {
+    /// Notes that a node leads, or is about to.
+    pub(crate) fn await_leader(&self, node: u64) {
+        self.lock().awaited = Some((node, runtime::now()));
+    }
+
+    /// Stops waiting for a leader whose process has ended.
+    pub(crate) fn leader_ended(&self) {
+        self.lock().awaited = None;
+    }
+
+    /// Whether to send a voter a pre-vote now. `trips` gives the time of so many round trips to a node.
+    pub(crate) fn may_ask(&self, voter: u64, trips: impl Fn(u64, u32) -> Duration) -> bool {
+        let (mut inner, now) = (self.lock(), runtime::now());
+        let leader = inner.awaited.map(|(node, at)| at + trips(node, LEADER_TRIPS));
+        let answer = inner.asked.get(&voter).map(|at| *at + trips(voter, ANSWER_TRIPS));
+        let may_ask = leader.max(answer).is_none_or(|awaited| awaited <= now);
+        if may_ask {
+            inner.asked.insert(voter, now);
+        }
+        may_ask
+    }
+
+    /// Notes that a voter is asked for its vote in a term.
+    pub(crate) fn stands(&self, voter: u64, term: u64) {
+        let mut inner = self.lock();
+        inner.asked.insert(voter, runtime::now());
+        if term > inner.campaigns.0 {
+            inner.campaigns = (term, inner.campaigns.1 + 1);
+        }
+    }
+
+    /// Notes that this node has granted a pre-vote to a node with a lower id.
+    pub(crate) fn yields(&self) {
+        self.lock().yielded = Some(runtime::now());
+    }
+
+    /// Whether a pre-vote that was sent at `sent` has crossed that of a node with a lower id. If both went on to
+    /// stand, each would vote for itself.
+    pub(crate) fn has_yielded_since(&self, sent: Instant) -> bool {
+        self.lock().yielded.is_some_and(|yielded| yielded > sent)
+    }
+
+    /// The number of elections in which this process has asked others for votes.
+    pub(crate) fn campaigns(&self) -> u64 {
+        self.lock().campaigns.1
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use super::*;
+
+    const FAR: u64 = 3;
+
+    fn trips(node: u64, trips: u32) -> Duration {
+        if node == FAR { Duration::from_secs(3600) * trips } else { Duration::ZERO }
+    }
+
+    // N10
+    #[test]
+    fn a_far_voter_is_not_asked_again_before_it_can_answer_and_a_near_one_is() {
+        let candidacy = Candidacy::default();
+        assert_eq!([2, FAR].map(|voter| candidacy.may_ask(voter, trips)), [true, true]);
+        assert_eq!([2, FAR].map(|voter| candidacy.may_ask(voter, trips)), [true, false]);
+    }
+
+    // N10
+    #[test]
+    fn only_a_far_leader_that_may_still_run_holds_an_election_back() {
+        let candidacy = Candidacy::default();
+        candidacy.await_leader(1);
+        assert!(candidacy.may_ask(2, trips));
+        candidacy.await_leader(FAR);
+        assert!(!candidacy.may_ask(2, trips));
+        candidacy.leader_ended();
+        assert!(candidacy.may_ask(2, trips));
+    }
+}

@@ -1,0 +1,176 @@
+//! How far away each other member is, and whether calls reach it.
+//!
+//! `health::survey` measures the round trips. Every wait for another node is derived from them here, so that
+//! distance needs no setting, and one far node does not slow the waits between near ones.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use crate::runtime::{self, Instant};
+
+/// The round trip that is assumed for a link without a recent measurement: the longest that Holdfast supports.
+const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
+/// A slower answer comes from a stalled process, not from a far one.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// The median of three ignores one late answer, and follows a new delay within two.
+const SAMPLES: usize = 3;
+/// How long a measurement counts. A node that was away for longer may come back anywhere.
+const MEASURED_FOR: Duration = Duration::from_secs(10);
+/// The round trips of a first call: TCP, TLS and `Hello`.
+pub(crate) const DIAL_TRIPS: u32 = 3;
+
+/// The links from this node to the others.
+#[derive(Default)]
+pub(crate) struct Distances(Mutex<BTreeMap<u64, Link>>);
+
+/// The calls of this node to one other.
+#[derive(Clone, Debug)]
+pub(crate) struct Link {
+    /// The newest last.
+    samples: VecDeque<Duration>,
+    measured_at: Instant,
+    /// When the first call began that ended as the last one did.
+    pub(crate) since: Instant,
+    /// When the last call began, if it failed.
+    pub(crate) failed_at: Option<Instant>,
+    /// Stays after the link works again; empty if no call has failed.
+    pub(crate) last_error: String,
+}
+
+impl Distances {
+    /// Notes a call that began at `began` and was answered after one round trip.
+    pub(crate) fn answered(&self, node: u64, began: Instant, round_trip: Duration) {
+        let mut links = self.lock();
+        let link = links.entry(node).or_insert_with(|| Link::new(began));
+        if link.failed_at.take().is_some() {
+            link.since = runtime::now();
+        }
+        if link.round_trip().is_none() {
+            link.samples.clear();
+        } else if link.samples.len() == SAMPLES {
+            link.samples.pop_front();
+        }
+        link.samples.push_back(round_trip.min(ROUND_TRIP_MAX));
+        link.measured_at = runtime::now();
+    }
+
+    /// Notes a call that began at `began` and failed.
+    pub(crate) fn failed(&self, node: u64, began: Instant, cause: String) {
+        let mut links = self.lock();
+        let link = links.entry(node).or_insert_with(|| Link::new(began));
+        if link.failed_at.replace(began).is_none() {
+            link.since = began;
+        }
+        link.last_error = cause;
+    }
+
+    /// Forgets a node that is no longer a member.
+    pub(crate) fn forget(&self, node: u64) {
+        self.lock().remove(&node);
+    }
+
+    /// `None` before the first call has ended.
+    pub(crate) fn link(&self, node: u64) -> Option<Link> {
+        self.lock().get(&node).cloned()
+    }
+
+    /// So many measured round trips to a node; zero if none was measured. For waits that hold something back.
+    pub(crate) fn trips(&self, node: u64, trips: u32) -> Duration {
+        self.round_trip(node).unwrap_or_default() * trips
+    }
+
+    /// How long to wait for a node whose work takes `work` and needs so many round trips.
+    pub(crate) fn patience(&self, node: u64, work: Duration, trips: u32) -> Duration {
+        work + with_jitter(self.round_trip(node).unwrap_or(ROUND_TRIP_ASSUMED)) * trips
+    }
+
+    /// The end of [`Distances::patience`], from now.
+    pub(crate) fn deadline(&self, node: u64, work: Duration, trips: u32) -> Instant {
+        runtime::now() + self.patience(node, work, trips)
+    }
+
+    /// As [`Distances::patience`], for work that may involve any node that answers.
+    pub(crate) fn patience_for_any(&self, work: Duration, trips: u32) -> Duration {
+        let farthest = self.lock().values().filter_map(Link::round_trip).max();
+        work + with_jitter(farthest.unwrap_or_default()) * trips
+    }
+
+    fn round_trip(&self, node: u64) -> Option<Duration> {
+        self.lock().get(&node)?.round_trip()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Link>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Link {
+    fn new(since: Instant) -> Link {
+        let (samples, last_error) = Default::default();
+        Link { samples, measured_at: since, since, failed_at: None, last_error }
+    }
+
+    /// `None` if none was measured lately.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        let mut sorted: Vec<Duration> = self.samples.iter().copied().collect();
+        sorted.sort_unstable();
+        let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied();
+        median.filter(|_| self.measured_at.elapsed() < MEASURED_FOR)
+    }
+}
+
+/// A single round trip may take half as long again as the median.
+fn with_jitter(round_trip: Duration) -> Duration {
+    round_trip * 3 / 2
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use super::*;
+
+    const WORK: Duration = Duration::from_millis(50);
+
+    fn measured(samples_ms: &[u64]) -> Distances {
+        let distances = Distances::default();
+        for ms in samples_ms {
+            distances.answered(2, runtime::now(), Duration::from_millis(*ms));
+        }
+        distances
+    }
+
+    // N10
+    #[test]
+    fn a_new_delay_counts_after_two_answers_and_one_late_answer_does_not() {
+        let round_trip = |samples| measured(samples).trips(2, 1).as_millis();
+        assert_eq!(round_trip(&[300]), 300);
+        assert_eq!(round_trip(&[1, 1, 1, 300]), 1);
+        assert_eq!(round_trip(&[1, 1, 1, 300, 300]), 300);
+        assert_eq!(round_trip(&[1000]), 1000);
+        assert_eq!(round_trip(&[60_000]), 1000, "a stalled process");
+    }
+
+    // N10
+    #[test]
+    fn an_unmeasured_node_is_waited_for_and_holds_nothing_back() {
+        let distances = measured(&[2]);
+        assert_eq!(distances.patience(2, WORK, 2).as_millis(), 56);
+        assert_eq!(distances.patience(3, WORK, 2).as_millis(), 950);
+        assert_eq!(distances.trips(3, 4), Duration::ZERO);
+        assert_eq!(distances.patience_for_any(WORK, 2).as_millis(), 56);
+        distances.lock().get_mut(&2).expect("measured").measured_at -= MEASURED_FOR;
+        assert_eq!(distances.patience(2, WORK, 2).as_millis(), 950, "too long ago");
+    }
+
+    #[test]
+    fn a_link_fails_since_the_first_failed_call_began_and_keeps_its_last_error() {
+        let (distances, first) = (measured(&[1]), runtime::now());
+        distances.failed(2, first, "refused".to_owned());
+        distances.failed(2, first + WORK, "no answer".to_owned());
+        let link = distances.link(2).expect("called");
+        assert_eq!((link.since, link.failed_at), (first, Some(first + WORK)));
+        distances.answered(2, runtime::now(), WORK);
+        let link = distances.link(2).expect("called");
+        assert_eq!((link.failed_at, link.last_error.as_str()), (None, "no answer"));
+    }
+}

@@ -1,0 +1,122 @@
+//! Whether a follower has caught up with its leader.
+//!
+//! The model is that of the Raft dissertation, section 4.2.1: catching up goes in rounds, and each round ends when
+//! the node has applied what was committed at its start. A node has caught up once a round was short.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use crate::runtime::{self, Instant};
+
+/// The longest round of a node that keeps up: several round trips at the longest distance.
+const ROUND_MAX: Duration = Duration::from_secs(2);
+/// After such a silence of the leader, earlier rounds say nothing.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// What this node has heard of the commit index.
+#[derive(Default)]
+pub(crate) struct Lag(Mutex<Option<Rounds>>);
+
+#[derive(Clone, Copy)]
+struct Rounds {
+    /// The highest commit index that was heard, and when one was last heard.
+    committed: u64,
+    heard: Instant,
+    /// The index that ends the present round, and its start.
+    goal: u64,
+    began: Instant,
+    /// Whether the last round was short.
+    kept_up: bool,
+}
+
+impl Lag {
+    /// Notes the commit index in an append.
+    pub(crate) fn heard(&self, committed: u64, applied: u64) {
+        self.heard_at(runtime::now(), committed, applied);
+    }
+
+    /// Notes that a snapshot up to an index is arriving.
+    pub(crate) fn awaits_snapshot(&self, index: u64) {
+        let mut rounds = self.lock();
+        let committed = rounds.map_or(index, |rounds| rounds.committed.max(index));
+        *rounds = Some(Rounds::first(runtime::now(), committed));
+    }
+
+    /// The commit index, if this node has not caught up with it.
+    pub(crate) fn behind(&self, applied: u64) -> Option<u64> {
+        self.behind_at(runtime::now(), applied)
+    }
+
+    fn heard_at(&self, now: Instant, committed: u64, applied: u64) {
+        let mut rounds = self.lock();
+        let committed = rounds.map_or(committed, |rounds| rounds.committed.max(committed));
+        *rounds = Some(match *rounds {
+            Some(last) if now > last.heard + SILENCE_MAX => Rounds::first(now, committed),
+            Some(last) if applied < last.goal => Rounds { committed, heard: now, ..last },
+            Some(last) => Rounds { kept_up: last.is_short(now), ..Rounds::first(now, committed) },
+            None => Rounds::first(now, committed),
+        });
+    }
+
+    fn behind_at(&self, now: Instant, applied: u64) -> Option<u64> {
+        let rounds = (*self.lock())?;
+        let keeps_up = rounds.is_short(now) && (rounds.kept_up || applied >= rounds.goal);
+        (applied < rounds.committed && !keeps_up).then_some(rounds.committed)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Rounds>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Rounds {
+    fn first(now: Instant, committed: u64) -> Rounds {
+        Rounds { committed, heard: now, goal: committed, began: now, kept_up: false }
+    }
+
+    fn is_short(&self, now: Instant) -> bool {
+        now <= self.began + ROUND_MAX
+    }
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use super::*;
+
+    /// Hears `(milliseconds, committed, applied)` in turn; returns after which of them the node is behind.
+    fn behind(steps: &[(u64, u64, u64)]) -> Vec<bool> {
+        let (lag, start) = (Lag::default(), runtime::now());
+        let step = |&(ms, committed, applied): &(u64, u64, u64)| {
+            let now = start + Duration::from_millis(ms);
+            lag.heard_at(now, committed, applied);
+            lag.behind_at(now, applied).is_some()
+        };
+        steps.iter().map(step).collect()
+    }
+
+    // N11
+    #[test]
+    fn a_node_that_starts_or_was_cut_off_is_behind_at_once() {
+        assert_eq!(behind(&[(0, 500, 10), (50, 510, 500), (100, 520, 510)]), [true, false, false]);
+        assert_eq!(behind(&[(0, 10, 10), (50, 10, 10), (5000, 500, 10)]), [false, false, true]);
+    }
+
+    // N11
+    #[test]
+    fn a_long_round_must_be_followed_by_a_short_one() {
+        let slow = [(0, 1, 1), (1, 9, 1), (1000, 20, 2), (2000, 30, 3), (2002, 40, 4)];
+        assert_eq!(behind(&slow), [false, false, false, false, true]);
+        let later = [(2500, 50, 9), (2600, 60, 50)];
+        assert_eq!(behind(&[&slow[..], &later].concat())[5..], [true, false]);
+    }
+
+    // N11
+    #[test]
+    fn a_node_that_receives_a_snapshot_is_behind() {
+        let lag = Lag::default();
+        lag.heard(10, 10);
+        lag.heard(10, 10);
+        lag.awaits_snapshot(500);
+        assert_eq!([10, 500].map(|applied| lag.behind(applied)), [Some(500), None]);
+    }
+}

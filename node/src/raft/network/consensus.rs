@@ -1,0 +1,113 @@
+//! Raft's own calls to a member. An error is the cause, for people.
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use holdfast_proto::peer;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use super::line::{Line, Way, cause};
+use super::snapshot;
+use crate::raft::appends::{Answer, Answers, Append};
+use crate::raft::convert;
+use crate::raft::types::{Snapshot, TypeConfig, Vote};
+use crate::runtime;
+
+impl Way {
+    /// Sends the appends of a channel on one stream.
+    pub(crate) fn appends(&self, requests: mpsc::Receiver<Append>) -> Answers {
+        let way = self.clone();
+        let opened = async move {
+            let requests = ReceiverStream::new(requests).map(convert::append_to_wire);
+            let opened = way.call(async |line| {
+                let opened = line.rpc().stream_append(line.request(requests)).await?;
+                Ok(opened.map(|answers| (line, answers)))
+            });
+            match opened.await {
+                Ok((line, answers)) => {
+                    stream::unfold((way, line, answers), async |(way, line, mut answers)| {
+                        let answer = way.next_answer(&line, &mut answers).await?;
+                        Some((answer, (way, line, answers)))
+                    })
+                    .boxed()
+                }
+                Err(status) => stream::iter([Err(cause(&status))]).boxed(),
+            }
+        };
+        opened.flatten_stream().boxed()
+    }
+
+    async fn next_answer(
+        &self,
+        line: &Line,
+        answers: &mut Streaming<peer::AppendResponse>,
+    ) -> Option<Result<Answer, String>> {
+        let answer = runtime::select! {
+            answer = answers.message() => answer.transpose()?,
+            // A machine that was switched off has closed nothing.
+            () = self.replaced(line) => Err(Status::unavailable("it has restarted")),
+        };
+        if let Err(status) = &answer {
+            self.ended(line, status).await;
+        }
+        let answer = answer.map_err(|status| cause(&status));
+        Some(answer.and_then(|it| convert::appended_from_wire(it).map_err(|why| why.to_string())))
+    }
+
+    pub(crate) async fn vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, String> {
+        let request = convert::vote_request_to_wire(&request);
+        voted(self.call(async |line| line.rpc().vote(line.request(request)).await).await)
+    }
+
+    pub(crate) async fn pre_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, String> {
+        let request = convert::vote_request_to_wire(&request);
+        voted(self.call(async |line| line.rpc().pre_vote(line.request(request)).await).await)
+    }
+
+    pub(crate) async fn transfer_leader(
+        &self,
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> Result<(), String> {
+        let request = peer::TransferLeaderRequest {
+            from: Some(convert::vote_to_wire(*request.from_leader())),
+            to: *request.to_node_id(),
+            last_log_id: request.last_log_id().copied().map(convert::log_id_to_wire),
+        };
+        let called =
+            self.call(async |line| line.rpc().transfer_leader(line.request(request)).await);
+        called.await.map(drop).map_err(|status| cause(&status))
+    }
+
+    /// Sends a snapshot for as long as the member takes it, and returns the member's vote.
+    pub(crate) async fn install_snapshot(
+        &self,
+        vote: Vote,
+        sent: Snapshot,
+    ) -> Result<Vote, String> {
+        let (frames, taken) = snapshot::watched(snapshot::frames(vote, &sent));
+        let sending =
+            self.call(async |line| line.rpc().install_snapshot(line.request(frames)).await);
+        runtime::select! {
+            stalled = taken.stalls(snapshot::FRAME_MAX, snapshot::INSTALL_MAX) => {
+                tracing::warn!("n{} has stopped receiving the snapshot: {stalled}", self.to);
+                Err(stalled)
+            }
+            sent = sending => {
+                let response = sent.map_err(|status| cause(&status))?;
+                convert::vote_from_wire(response.vote).map_err(|why| why.to_string())
+            }
+        }
+    }
+}
+
+fn voted(called: Result<peer::VoteResponse, Status>) -> Result<VoteResponse<TypeConfig>, String> {
+    let response = called.map_err(|status| cause(&status))?;
+    convert::vote_response_from_wire(response).map_err(|why| why.to_string())
+}

@@ -1,0 +1,97 @@
+//! Log entries on their way to one node: openraft's stream of requests, carried on [`Appends`].
+//!
+//! Trap: openraft awaits its back-off *inside* that stream, before each request, until it has seen an answer. If the
+//! transport fails before the stream was polled, it is retried in a hot loop (0.8 of a core with one follower down).
+//! So the first request is pulled before anything is dialled. The second is pulled only after the first was answered,
+//! or a node that is back would wait for another back-off.
+
+use std::sync::{Mutex, PoisonError};
+
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt as _};
+
+use super::appends::{Answer, Append, Appends, Target};
+use crate::runtime;
+
+/// How many appends wait for the connection. Entries that wait in the log instead are sent together.
+const AHEAD: usize = 2;
+
+/// Keeps its stream open between openraft's sessions, many of which are a single append.
+pub(crate) struct Replication {
+    target: Target,
+    /// Never locked. It only makes this type `Sync`, as openraft demands.
+    kept: Mutex<Option<Appends>>,
+}
+
+/// One of openraft's streams, after its first append was accepted.
+struct Session<'a> {
+    appends: Appends,
+    /// `None` once it has ended.
+    requests: Option<BoxStream<'static, Append>>,
+    kept: &'a mut Option<Appends>,
+}
+
+impl Replication {
+    pub(crate) fn new(target: Target) -> Replication {
+        Replication { target, kept: Mutex::default() }
+    }
+
+    /// The answers to `first` and `rest`, up to the first error or refusal.
+    pub(crate) async fn send(
+        &mut self,
+        first: Append,
+        rest: impl Stream<Item = Append> + Send + 'static,
+    ) -> BoxStream<'_, Result<Answer, String>> {
+        match self.send_first(first).await {
+            Ok((appends, answer @ Ok(_))) => {
+                let session = Session { appends, requests: Some(rest.boxed()), kept: self.kept() };
+                let later = stream::unfold(Some(session), async |session| session?.next().await);
+                stream::iter([Ok(answer)]).chain(later).boxed()
+            }
+            other => stream::iter([other.map(|(_, refusal)| refusal)]).boxed(),
+        }
+    }
+
+    async fn send_first(&mut self, first: Append) -> Result<(Appends, Answer), String> {
+        // If it broke while nothing was sent, the failure costs one back-off.
+        let mut appends = self.kept().take().unwrap_or_else(|| Appends::open(&self.target, AHEAD));
+        appends.send(first)?;
+        let (_, answer) = appends.answer().await?;
+        Ok((appends, answer))
+    }
+
+    fn kept(&mut self) -> &mut Option<Appends> {
+        self.kept.get_mut().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<'a> Session<'a> {
+    /// Sends what openraft offers until an answer arrives. Returns the session too, if it goes on.
+    async fn next(mut self) -> Option<(Result<Answer, String>, Option<Session<'a>>)> {
+        let answered = loop {
+            let Some(requests) = &mut self.requests else {
+                if self.appends.is_idle() {
+                    *self.kept = Some(self.appends);
+                    return None;
+                }
+                break self.appends.answer().await;
+            };
+            let room = self.appends.room();
+            let request = async {
+                room.await;
+                requests.next().await
+            };
+            runtime::select! {
+                answered = self.appends.answer() => break answered,
+                request = request => match request.map(|request| self.appends.send(request)) {
+                    Some(Ok(())) => {}
+                    Some(Err(cause)) => break Err(cause),
+                    None => self.requests = None,
+                },
+            }
+        };
+        let answer = answered.map(|(_, answer)| answer);
+        let goes_on = matches!(answer, Ok(Ok(_)));
+        Some((answer, goes_on.then_some(self)))
+    }
+}

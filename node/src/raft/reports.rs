@@ -1,0 +1,64 @@
+//! The latest report that this node has of each other member.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use holdfast_proto::{peer, v1};
+
+use super::distances::Distances;
+use crate::runtime::{self, Instant};
+
+/// How long a report counts. One that is passed on by a third node, at the longest distance, is younger.
+const AGE_MAX: Duration = Duration::from_millis(3500);
+
+/// Reports by the node that made them.
+#[derive(Default)]
+pub(crate) struct Reports(Mutex<BTreeMap<u64, Kept>>);
+
+struct Kept {
+    /// With the age that it had on arrival.
+    report: v1::NodeReport,
+    arrived: Instant,
+}
+
+impl Reports {
+    /// Keeps the reports of an answer that are newer than those here. The whole round trip counts towards their
+    /// age, so that passing a report on never makes it younger.
+    pub(crate) fn take_in(&self, answer: peer::ReportResponse, round_trip: Duration) {
+        let mut kept = self.lock();
+        kept.retain(|_, kept| kept.age() < AGE_MAX);
+        for mut report in answer.own.into_iter().chain(answer.others) {
+            let transit_ms = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
+            report.age_ms = report.age_ms.saturating_add(transit_ms).saturating_add(1);
+            let new = Kept { report, arrived: runtime::now() };
+            if kept.get(&new.report.node_id).is_none_or(|old| old.age() >= new.age()) {
+                kept.insert(new.report.node_id, new);
+            }
+        }
+    }
+
+    /// The recent reports, with their present age. A report that was made before the link to its node began to fail
+    /// is left out, because the node may have died since.
+    pub(crate) fn all(&self, distances: &Distances) -> BTreeMap<u64, v1::NodeReport> {
+        let is_recent = |(id, kept): &(&u64, &Kept)| {
+            let failing = distances.link(**id).filter(|link| link.failed_at.is_some());
+            kept.age() < failing.map_or(AGE_MAX, |link| link.since.elapsed().min(AGE_MAX))
+        };
+        let aged = |(id, kept): (&u64, &Kept)| {
+            let age_ms = u64::try_from(kept.age().as_millis()).unwrap_or(u64::MAX);
+            (*id, v1::NodeReport { age_ms, ..kept.report.clone() })
+        };
+        self.lock().iter().filter(is_recent).map(aged).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Kept>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Kept {
+    fn age(&self) -> Duration {
+        Duration::from_millis(self.report.age_ms).saturating_add(self.arrived.elapsed())
+    }
+}
