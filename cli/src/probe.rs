@@ -4,7 +4,7 @@
 //! else does. It is the base of `status`, and of every wait for a local cluster.
 //!
 //! Its waits follow the distance: each is longer by three times the duration of the first answer, and by three
-//! of the longest round trip that the nodes report. On one machine that adds next to nothing.
+//! of the longest round trip that the nodes report. Near nodes add nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -24,6 +24,8 @@ pub(crate) const NODE_WITHIN: Duration = Duration::from_millis(700);
 const FAR_WITHIN: Duration = Duration::from_secs(2);
 /// The limit of all waits, however slow the answers were.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// What the waits for near nodes already allow for distance.
+const NEAR: Duration = Duration::from_millis(100);
 /// A first call takes three round trips: TCP, TLS, and the call.
 const ROUND_TRIPS: u32 = 3;
 /// How often a node is asked at most.
@@ -237,7 +239,7 @@ fn wait(
     let longest = links.filter(|link| !link.failing).filter_map(|link| link.round_trip_us).max();
     let apart = Duration::from_micros(longest.unwrap_or(0)) * ROUND_TRIPS;
     let least = if is_unmeasured { within.max(FAR_WITHIN) } else { within };
-    (least + distance + apart).min(WAIT_MAX)
+    (least + (distance + apart).saturating_sub(NEAR)).min(WAIT_MAX)
 }
 
 /// The leader among nodes that answered: one that says so itself, and in the latest term. One that
@@ -270,10 +272,10 @@ mod tests {
         let mut scene = Scene::healthy();
         let unjudged = Answers { health: BTreeMap::new(), ..scene.answers() };
         assert_eq!(wait(&unjudged, open(Question::Health), 0), FAR_WITHIN);
-        assert_eq!(wait(&unjudged, open(Question::Status), 0), ms(850));
-        assert_eq!(wait(&unjudged, open(Question::Status), 2_700), ms(3_550));
+        assert_eq!(wait(&unjudged, open(Question::Status), 100), ms(850));
+        assert_eq!(wait(&unjudged, open(Question::Status), 2_700), ms(3_450));
         assert_eq!(wait(&unjudged, open(Question::Status), 60_000), WAIT_MAX);
         scene.report(1).links[1] = link(3, 300_000);
-        assert_eq!(wait(&scene.answers(), open(Question::Status), 0), ms(1_750));
+        assert_eq!(wait(&scene.answers(), open(Question::Status), 0), ms(1_650));
     }
 }

@@ -19,9 +19,10 @@ use crate::units::{fine, human};
 const NEAR_MAX: Duration = Duration::from_millis(50);
 /// The 300 ms that Holdfast supports, and a tenth for the nodes' own work.
 const FAR_MAX: Duration = Duration::from_millis(330);
-/// The round trips that a lease must last, and those that it needs beside a second to outlast a leader's death.
+/// The round trips that a lease must last, and those that it needs beside a fixed time to outlast a leader's death.
 const LEASE_TRIPS: u32 = 10;
-const FAIL_OVER_TRIPS: u32 = 20;
+const FAIL_OVER_TRIPS: u32 = 30;
+const FAIL_OVER_FIXED: Duration = Duration::from_millis(1500);
 /// A mean above this has single syncs that take as long as the default election timeout.
 const SYNC_MAX: Duration = Duration::from_millis(50);
 /// A daily backup, and two hours for taking it.
@@ -110,7 +111,7 @@ fn distance(cluster: &Assessment) -> Option<Finding> {
     let help = format!(
         "give leases and locks at least {}, or {} to outlast the death of a leader",
         human(longest * LEASE_TRIPS),
-        human(Duration::from_secs(1) + longest * FAIL_OVER_TRIPS)
+        human(FAIL_OVER_FIXED + longest * FAIL_OVER_TRIPS)
     );
     (longest > NEAR_MAX).then(|| finding(Note, "distance", what, help))
 }

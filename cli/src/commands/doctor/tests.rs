@@ -93,7 +93,7 @@ fn a_link_that_fails_in_one_direction() {
 fn distance_and_a_far_leader() {
     finds(|scene| move_away(scene, 3, 50_000), 0, &[]);
     finds(|scene| move_away(scene, 3, 50_001), 0, &["note distance: "]);
-    finds(|scene| move_away(scene, 3, 300_000), 0, &["300 ms away…at least 3.0 s, or 7.0 s"]);
+    finds(|scene| move_away(scene, 3, 300_000), 0, &["300 ms away…at least 3.0 s, or 11 s"]);
     finds(|scene| move_away(scene, 3, 330_000), 0, &["note distance: "]);
     finds(|scene| move_away(scene, 3, 330_001), 1, &["warning distance: …up to 300 ms"]);
     finds(|scene| move_away(scene, 2, 50_300), 0, &["note distance: "]);
