@@ -349,6 +349,9 @@ impl Node {
     }
 
     fn status(&self, failure: Failure, revision: u64) -> Status {
+        if !matches!(failure.applied, Applied::Unknown) {
+            self.measures.refused(failure.reason);
+        }
         let header = self.header(revision);
         let (applied, reach) = match failure.applied {
             Applied::No(Reach::Request) => ("no", "request"),
