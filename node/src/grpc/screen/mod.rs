@@ -8,7 +8,8 @@
 //!
 //! - The calls and their lists come from the definitions, so a new call is checked without a change here.
 //! - A caller whose role fits no request of a call is refused before the body is read.
-//! - The body of a call without lists is left alone: its decoded request is no larger than its bytes.
+//! - A request without lists is left alone, unless it is above [`REQUEST_BYTES_MAX`]: its decoded form is no larger
+//!   than its bytes.
 
 mod count;
 mod limits;
@@ -90,12 +91,18 @@ impl Screen {
         calls.admit_role(name, needs, caller)
     }
 
+    /// Whether a request of this size is scanned. A very large one may have millions of fields, and tonic would
+    /// hold up the runtime for longer than a heartbeat before it finds that the last one is malformed.
+    fn looks_at(&self, bytes: usize) -> bool {
+        self.shape.has_lists() || bytes > REQUEST_BYTES_MAX
+    }
+
     fn counted(
         &'static self,
         request: Request,
         refuse: impl Fn(&Excess) -> Status + Send + Sync + 'static,
     ) -> Request {
-        if !self.shape.has_lists() {
+        if !self.looks_at(self.bytes_max) {
             return request;
         }
         request.map(|body| messages::counted(body, self, refuse))
@@ -106,7 +113,7 @@ impl Screen {
         message: &Bytes,
         refuse: &(impl Fn(&Excess) -> Status + Sync),
     ) -> Result<(), Status> {
-        if !self.shape.has_lists() {
+        if !self.looks_at(message.len()) {
             return Ok(());
         }
         let found = if message.len() <= INLINE_BYTES_MAX {
