@@ -141,7 +141,9 @@ impl Pace {
             due if due < 2 * self.heartbeat => self.heartbeat + FINEST,
             _ => Duration::ZERO,
         });
-        let until_election = last.heard.map(|heard| self.election_min.saturating_sub(since(heard)));
+        // A follower can be handed the lead at any moment, and must then begin to send heartbeats.
+        let longest = self.election_min.min(3 * self.heartbeat);
+        let until_election = last.heard.map(|heard| longest.saturating_sub(since(heard)));
         until_heartbeat.max(until_election).unwrap_or_default()
     }
 
@@ -248,6 +250,14 @@ mod tests {
         assert_eq!(pace.quiet_for(begin + ms(40)), ms(110));
         assert_eq!(pace.quiet_for(begin + ms(150)), ms(0));
         assert_eq!(pace.quiet_for(begin + ms(500)), ms(0), "its leader is silent");
+    }
+
+    // A new leader sent no heartbeat for the rest of the election timeout that it had begun as a follower.
+    #[test]
+    fn follower_with_long_timeouts_is_quiet_for_three_heartbeats_only() {
+        let (pace, begin) = (Pace::new(ms(50), ms(20_000)), now());
+        pace.last().heard = Some(begin);
+        assert_eq!(pace.quiet_for(begin), ms(150));
     }
 
     #[test]
