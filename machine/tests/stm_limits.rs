@@ -131,3 +131,17 @@ fn a_transaction_of_keys_alone_fits_into_an_entry() {
     let committed = fixture.commit((0..keys).map(compared).collect(), writes);
     assert_eq!(committed, Ok(stm::Reply::Committed));
 }
+
+// A forwarded commit of 2.8 MB took the leader 184 MiB before it was refused.
+#[test]
+fn a_commit_far_above_the_limit_is_not_decoded() {
+    let decode = |count| {
+        let writes = vec![Write::Delete { key: Bytes::default() }; count];
+        let command = stm::Command { namespace: "a".to_owned(), comparisons: Vec::new(), writes };
+        Request::decode(&Request { origin: None, command: Command::Stm(command) }.encode().unwrap())
+    };
+    let most = holdfast_machine::limits::DECODE_ITEMS_MAX;
+    assert!(decode(most).is_ok());
+    let refusal = decode(most + 1).unwrap_err().to_string();
+    assert!(refusal.contains("16385") && refusal.contains("at most 16,384 items"), "{refusal}");
+}

@@ -36,6 +36,8 @@ use crate::store::{DataDir, LogStore, StateStore};
 const HELD: Limits = Limits { waiting: "for a leader", calls_max: 16_384, bytes_max: 64 << 20 };
 /// How many leases are attached to one node at most: each has a task.
 const ATTACHED_MAX: usize = 4096;
+/// A forwarded request of more bytes is decoded on another thread, so that heartbeats do not wait for it.
+const DECODED_IN_PLACE_MAX: usize = 256 << 10;
 /// Pause before another try, such as at a leader that is not ready yet; a change of the lead ends
 /// it.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -270,7 +272,10 @@ impl Node {
         request: peer::ForwardRequest,
     ) -> peer::ForwardResponse {
         let deadline = runtime::now() + Duration::from_millis(request.timeout_ms);
-        let attempt = match Request::decode(&request.request) {
+        let (is_large, bytes) = (request.request.len() > DECODED_IN_PLACE_MAX, request.request);
+        let decode = move || Request::decode(&bytes);
+        let decoded = if is_large { runtime::blocking(decode).await } else { decode() };
+        let attempt = match decoded {
             Ok(decoded) if matches!(self.lead.borrow().leader, Leader::Me(_)) => {
                 let proposed = self.proposer.propose(decoded);
                 let unknown = || Err(Failed::Unknown("no answer before the deadline".to_owned()));

@@ -90,8 +90,10 @@ pub struct Command {
     /// Where the variables are.
     pub namespace: String,
     /// All of them must hold. No key twice.
+    #[serde(deserialize_with = "crate::ground::encoding::short_list")]
     pub comparisons: Vec<Comparison>,
     /// No key twice.
+    #[serde(deserialize_with = "crate::ground::encoding::short_list")]
     pub writes: Vec<Write>,
 }
 

@@ -90,6 +90,40 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(
     }
 }
 
+/// Reads a list, and refuses one that is far above any limit before its items take memory.
+pub(crate) fn short_list<'a, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
+where
+    D: serde::Deserializer<'a>,
+    T: Deserialize<'a>,
+{
+    use serde::de::{Error, SeqAccess, Visitor};
+
+    struct List<T>(Vec<T>);
+
+    impl<'a, T: Deserialize<'a>> Visitor<'a> for List<T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "at most {} items", grouped(limits::DECODE_ITEMS_MAX))
+        }
+
+        fn visit_seq<A: SeqAccess<'a>>(mut self, mut items: A) -> Result<Vec<T>, A::Error> {
+            // bincode knows the exact length.
+            let length = items.size_hint().unwrap_or(0);
+            if length > limits::DECODE_ITEMS_MAX {
+                return Err(Error::invalid_length(length, &self));
+            }
+            self.0.reserve_exact(length);
+            while let Some(item) = items.next_element()? {
+                self.0.push(item);
+            }
+            Ok(self.0)
+        }
+    }
+
+    deserializer.deserialize_seq(List(Vec::new()))
+}
+
 /// Byte strings as one piece; serde by itself would go through them byte by byte.
 pub(crate) mod raw {
     use std::fmt;

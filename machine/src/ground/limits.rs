@@ -114,6 +114,8 @@ pub const IMPORT_ID_MAX: u64 = 1 << 53;
 
 /// Most keys in one transaction: bounds what one apply can take. One that is compared and written counts once.
 pub const TRANSACTION_KEYS_MAX: usize = 4096;
+/// Most comparisons or writes that are decoded from one commit. No valid commit comes near it.
+pub const DECODE_ITEMS_MAX: usize = 4 * TRANSACTION_KEYS_MAX;
 /// Most bytes of keys and values in one transaction (8 MiB), each key as often as it is named: with the
 /// numbers beside them they fit into an entry.
 pub const TRANSACTION_BYTES_MAX: usize = 8 << 20;
