@@ -59,7 +59,6 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
     }
     let (flaw, request) = requests::forwarded(scale(1_390_000, 100_000))?;
     let call = peer.call("/holdfast.peer.v1.Peer/Forward", request);
-    // The state machine's decoder has a limit of memory, not of items.
     figures.add(pid, &flaw, "a forwarded commit", scale(16 * MIB, MIB), call).await?;
     let limit = match &cgroup {
         Some(Ok(_)) => "in a cgroup of 256 MiB".to_owned(),
