@@ -39,14 +39,20 @@ impl Facts<'_> {
         }
     }
 
-    /// False if this node does not know the members yet, or follows a leader whose report it cannot have: one of an
-    /// older release, or one that was elected after its last report.
+    /// False if this node does not know the members yet, or if a leader is followed whose report it cannot have:
+    /// one of an older release, or one that was elected after its last report.
     fn can_judge(&self) -> bool {
         let Some(own) = self.reports.get(&self.own) else { return false };
         let is_reached = self.link(self.own, own.leader_id).is_none_or(|link| !link.failing);
         let has_told =
             self.reports.get(&own.leader_id).is_some_and(|it| it.leader_id == it.node_id);
-        self.members.contains(&self.own) && (own.leader_id == 0 || has_told || !is_reached)
+        let is_led_unseen = self.reports.values().any(|report| {
+            let reaches = self.link(report.node_id, report.leader_id).is_some_and(|it| !it.failing);
+            reaches && report.not_ready.is_empty() && !self.reports.contains_key(&report.leader_id)
+        });
+        self.members.contains(&self.own)
+            && !is_led_unseen
+            && (own.leader_id == 0 || has_told || !is_reached)
     }
 
     /// Whether enough voters acknowledge a leader's entries, as far as it and they have told.
@@ -296,6 +302,8 @@ mod tests {
         cluster.0.remove(&1);
         assert_eq!(cluster.verdict().0, Verdict::Unspecified);
         cluster.cut(2, 1);
+        assert_eq!(cluster.verdict().0, Verdict::Unspecified, "n3 is ready under it");
+        cluster.cut(3, 1);
         assert_eq!(cluster.verdict().0, Verdict::NoQuorum);
         assert_eq!(cluster.health().members[0].state(), MemberState::Silent);
     }

@@ -39,17 +39,22 @@ impl Node {
         let silent = contact.as_ref().map_or(epoch.since, |contact| contact.heard).elapsed();
         let limit = roster.distances.patience(id, SILENT_AFTER + self.pace.heartbeat(), 2);
         let overdue = || (silent > limit).then(|| "it does not answer the leader".to_owned());
-        let (matched, committed) = {
+        let (matched, last) = {
             let metrics = self.raft.data_metrics();
             let metrics = metrics.borrow_watched();
             let matched = metrics.replication.as_ref().and_then(|all| *all.get(&id)?);
-            (matched.map(|matched| matched.index), self.applied.index())
+            (matched.map(|matched| matched.index), metrics.last_log.map(|last| last.index))
         };
+        let committed = self.applied.index();
+        let (error, entries) = contact.map(|it| (it.error, it.entries_error)).unwrap_or_default();
+        let entries = entries.filter(|(since, _)| matched < last && since.elapsed() > limit);
+        let entries =
+            entries.map(|(_, cause)| format!("it answers, but takes no entries: {cause}"));
         let is_near = matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= committed);
         v1::Follower {
             node_id: id,
             silent_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
-            error: contact.and_then(|contact| contact.error).or_else(overdue).unwrap_or_default(),
+            error: error.or_else(overdue).or(entries).unwrap_or_default(),
             matched_index: matched,
             behind: !is_near || self.snapshots.transfers.is_under_way(id),
         }
@@ -81,8 +86,9 @@ impl Node {
         self.transfer_lead(epoch.term, heir).await;
         let is_decided =
             |lead: &Lead| lead.term > epoch.term && !matches!(lead.leader, Leader::None);
+        let is_wanted = |id| to.is_none_or(|to| to == id);
         match runtime::until(deadline, lead.wait_for(is_decided)).await {
-            Some(Ok(lead)) if matches!(lead.leader, Leader::Other(_)) => Ok(()),
+            Some(Ok(lead)) if matches!(lead.leader, Leader::Other(id) if is_wanted(id)) => Ok(()),
             Some(_) | None => Err(Refused::Failed(format!("n{heir} did not take over in time"))),
         }
     }

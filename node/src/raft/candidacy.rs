@@ -18,6 +18,9 @@ pub(crate) const LEADER_TRIPS: u32 = 4;
 /// For how many round trips a node waits for a voter's answer before it asks that voter again.
 pub(crate) const ANSWER_TRIPS: u32 = 2;
 
+/// How often a node yields to one candidate for one term. A candidate that asks more often may be unable to win.
+const YIELDS_MAX: u32 = 2;
+
 /// When this node may ask for votes.
 #[derive(Default)]
 pub(crate) struct Candidacy(Mutex<Inner>);
@@ -30,6 +33,8 @@ struct Inner {
     asked: BTreeMap<u64, Instant>,
     /// When this node last granted a pre-vote to a node with a lower id.
     yielded: Option<Instant>,
+    /// For which term it last yielded to each candidate, and how often.
+    yields: BTreeMap<u64, (u64, u32)>,
     /// The last term that this node stood in, and the number of such terms.
     campaigns: (u64, u64),
 }
@@ -66,9 +71,15 @@ impl Candidacy {
         }
     }
 
-    /// Notes that this node has granted a pre-vote to a node with a lower id.
-    pub(crate) fn yields(&self) {
-        self.lock().yielded = Some(runtime::now());
+    /// Notes that this node has granted a pre-vote for a term to a node with a lower id.
+    pub(crate) fn yields(&self, candidate: u64, term: u64) {
+        let mut inner = self.lock();
+        let before = inner.yields.get(&candidate).filter(|(asked, _)| *asked == term);
+        let count = before.map_or(0, |(_, count)| *count);
+        if count < YIELDS_MAX {
+            inner.yields.insert(candidate, (term, count + 1));
+            inner.yielded = Some(runtime::now());
+        }
     }
 
     /// Whether a pre-vote that was sent at `sent` has crossed that of a node with a lower id. If both went on to
@@ -103,6 +114,18 @@ mod tests {
         let candidacy = Candidacy::default();
         assert_eq!([2, FAR].map(|voter| candidacy.may_ask(voter, trips)), [true, true]);
         assert_eq!([2, FAR].map(|voter| candidacy.may_ask(voter, trips)), [true, false]);
+    }
+
+    // A near node that could not win kept the only one that could from standing.
+    #[test]
+    fn a_node_yields_twice_to_a_candidate_for_a_term() {
+        let (candidacy, sent) = (Candidacy::default(), runtime::now() - Duration::from_millis(1));
+        let yields = |term| {
+            candidacy.lock().yielded = None;
+            candidacy.yields(1, term);
+            candidacy.has_yielded_since(sent)
+        };
+        assert_eq!([7, 7, 7, 8].map(yields), [true, true, false, true]);
     }
 
     // N10

@@ -29,6 +29,8 @@ pub(crate) struct Contact {
     pub(crate) heard: Instant,
     /// Why heartbeats have failed since then.
     pub(crate) error: Option<String>,
+    /// Since when entries, which have their own connection, have failed while heartbeats did not, and why.
+    pub(crate) entries_error: Option<(Instant, String)>,
 }
 
 impl Followed {
@@ -40,15 +42,25 @@ impl Followed {
     /// Notes that a node has accepted an append that was sent at `sent`.
     pub(crate) fn note(&self, node: u64, term: u64, sent: Instant) {
         self.update(node, term, |contact| {
-            let sent = contact.sent.max(Some(sent));
-            *contact = Contact { term, sent, heard: runtime::now(), error: None };
+            contact.sent = contact.sent.max(Some(sent));
+            (contact.heard, contact.error) = (runtime::now(), None);
         });
         self.changed.notify_waiters();
     }
 
     /// Notes that heartbeats to a node have failed.
     pub(crate) fn failed(&self, node: u64, term: u64, cause: &str) {
-        self.update(node, term, |contact| contact.error = Some(cause.to_owned()));
+        self.update(node, term, |contact| {
+            (contact.error, contact.entries_error) = (Some(cause.to_owned()), None);
+        });
+    }
+
+    /// Notes why entries did not reach a node, or with `None` that they do.
+    pub(crate) fn entries(&self, node: u64, term: u64, error: Option<&str>) {
+        self.update(node, term, |contact| {
+            let since = || contact.entries_error.as_ref().map_or_else(runtime::now, |(at, _)| *at);
+            contact.entries_error = error.map(|cause| (since(), cause.to_owned()));
+        });
     }
 
     /// `None` if the node was not addressed in that term.
@@ -83,7 +95,13 @@ impl Followed {
 
     /// Ignores the news of an earlier term.
     fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Contact)) {
-        let new = || Contact { term, sent: None, heard: runtime::now(), error: None };
+        let new = || Contact {
+            term,
+            sent: None,
+            heard: runtime::now(),
+            error: None,
+            entries_error: None,
+        };
         let mut contacts = self.lock();
         let contact = contacts.entry(node).or_insert_with(new);
         if contact.term < term {
@@ -117,6 +135,20 @@ mod tests {
         followed.note(2, 7, read + Duration::from_millis(1));
         assert_eq!([6, 7, 8].map(follows), [false, true, false]);
         followed.after(read, 7, OWN, &voters).await;
+    }
+
+    // N11
+    #[test]
+    fn an_answered_heartbeat_does_not_hide_that_entries_fail() {
+        let followed = Followed::default();
+        let error = || followed.contact(2, 7).and_then(|contact| contact.entries_error);
+        followed.entries(2, 7, Some("refused"));
+        let (since, _) = error().expect("it failed");
+        followed.note(2, 7, runtime::now());
+        followed.entries(2, 7, Some("no answer"));
+        assert_eq!(error(), Some((since, "no answer".to_owned())));
+        followed.entries(2, 7, None);
+        assert_eq!(error(), None);
     }
 
     #[tokio::test]

@@ -42,10 +42,10 @@ impl Inbox {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, Stopped> {
-        let candidate = request.vote.leader_id.voted_for;
+        let (candidate, term) = (request.vote.leader_id.voted_for, request.vote.leader_id.term);
         let response = self.raft.pre_vote(request).await?;
         if response.vote_granted && candidate < self.roster.own().node_id {
-            self.roster.candidacy.yields();
+            self.roster.candidacy.yields(candidate, term);
         }
         Ok(response)
     }

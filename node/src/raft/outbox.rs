@@ -96,11 +96,18 @@ impl Outbox {
             Appending::Heartbeats(_) => requests.boxed(),
         };
         let Some(first) = requests.next().await else { return stream::empty().boxed() };
-        if !self.node.pace.may_send(first.vote.leader_id.term) {
+        let (target, term) = (self.target, first.vote.leader_id.term);
+        if !self.node.pace.may_send(term) {
             return stream::iter([Err("this node has handed over the lead".to_owned())]).boxed();
         }
         match &mut self.appends {
-            Appending::Entries(replication) => replication.send(first, requests).await,
+            Appending::Entries(replication) => {
+                let followed = &self.node.peers.roster().followed;
+                let note = move |answer: &Result<Answer, String>| {
+                    followed.entries(target, term, answer.as_ref().err().map(String::as_str));
+                };
+                replication.send(first, requests).await.inspect(note).boxed()
+            }
             Appending::Heartbeats(heartbeats) => {
                 self.node.pace.sent();
                 stream::iter([heartbeats.beat(first).await]).boxed()
@@ -171,6 +178,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         counters.sent.fetch_add(1, Ordering::Relaxed);
         let _under_way = counters.transfers.begin(target, index);
+        self.node.peers.roster().followed.entries(target, vote.leader_id.term, None);
         let rows = snapshot.snapshot.state().len();
         tracing::info!(index, rows, "sending n{target} a snapshot");
         let vote = runtime::select! {

@@ -26,6 +26,8 @@ const JOIN: &str = "/holdfast.v1.Cluster/Join";
 /// A caller that has proved who it is. Its requests have an `Arc<Caller>` in their extensions.
 pub(crate) struct Caller {
     pub(crate) who: Who,
+    /// The id of the token that it has shown, which a rotation can retire.
+    pub(super) token: Option<u64>,
     ip: IpAddr,
 }
 
@@ -70,7 +72,12 @@ pub(crate) async fn identify(
         let calls = Calls(node);
         match admit(&calls, &link, path, secret(request.headers())).await {
             Ok(who) => {
-                request.extensions_mut().insert(Arc::new(Caller { who, ip: link.remote.ip() }))
+                let token = secret(request.headers()).as_ref().map(trust::id_of);
+                request.extensions_mut().insert(Arc::new(Caller {
+                    who,
+                    token,
+                    ip: link.remote.ip(),
+                }))
             }
             Err(status) => {
                 calls.0.measures.refused(reason(&status));

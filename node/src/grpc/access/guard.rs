@@ -14,6 +14,7 @@ use super::rules::{Needs, Rule, Ruled, quoted};
 use crate::audit;
 use crate::grpc::{Calls, header};
 use crate::runtime::Instant;
+use crate::security::tokens;
 
 /// A service whose calls are checked first.
 pub(crate) struct Guarded<S>(pub(crate) S);
@@ -188,11 +189,13 @@ impl Check {
         Ok(())
     }
 
-    /// Whether the credential still exists. A stream of calls was authenticated when it was opened.
+    /// Whether the credential and its token are still valid. A stream of calls was authenticated when it was opened.
     fn check_present(&self, state: &State) -> Result<(), Status> {
         let credential = self.caller.as_deref().and_then(Caller::credential);
-        let is_present =
-            credential.is_some_and(|it| trust::has_credential(state, trust::id_of(&it.hash)));
+        let token = self.caller.as_ref().and_then(|caller| caller.token);
+        let is_present = credential
+            .zip(token)
+            .is_some_and(|(it, token)| tokens::is_valid(state, token, trust::id_of(&it.hash)));
         is_present.then_some(()).ok_or_else(caller::unknown_token)
     }
 
