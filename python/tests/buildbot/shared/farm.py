@@ -6,6 +6,7 @@ import collections
 import contextlib
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -33,6 +34,12 @@ worker = Worker("127.0.0.1", int(port), name, "secret", directory, 600, maxdelay
                 allow_shutdown=None, protocol="pb")
 reactor.callWhenRunning(worker.startService)
 reactor.run()
+"""
+
+BUILDBOTS_RACE = re.compile(r"Traceback.*\n(?:\t .*\n)+\t.*'NoneType' .* 'nextWorker'\n")
+"""Buildbot logs this if a request is announced while a starting master configures its builders.
+
+It starts the build when a worker attaches.
 """
 
 
@@ -82,7 +89,8 @@ class Host(Master):
 
     def errors(self):
         """The log from the first traceback on that is not excused."""
-        return "".join(self.log()[self._excused :].partition("Traceback")[1:])[:4000]
+        log = BUILDBOTS_RACE.sub("", self.log()[self._excused :])
+        return "".join(log.partition("Traceback")[1:])[:4000]
 
     @property
     def is_running(self):
