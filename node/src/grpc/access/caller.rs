@@ -1,7 +1,6 @@
 //! Who calls at the client port of a secured node. It is decided before a request's body is read.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -27,8 +26,8 @@ const JOIN: &str = "/holdfast.v1.Cluster/Join";
 pub(crate) struct Caller {
     pub(crate) who: Who,
     /// The id of the token that it has shown, which a rotation can retire.
-    pub(super) token: Option<u64>,
-    ip: IpAddr,
+    token: Option<u64>,
+    link: Arc<Link>,
 }
 
 pub(crate) enum Who {
@@ -46,6 +45,17 @@ impl Caller {
     pub(crate) fn credential(&self) -> Option<&Credential> {
         if let Who::Client(credential) = &self.who { Some(credential) } else { None }
     }
+
+    /// Whether its token is still valid. A retired token also loses its connection, so that the
+    /// client reconnects and reads its credential file again.
+    pub(super) fn is_present(&self, state: &holdfast_machine::State) -> bool {
+        let Some((credential, token)) = self.credential().zip(self.token) else { return false };
+        let is_valid = tokens::is_valid(state, token, trust::id_of(&credential.hash));
+        if !is_valid {
+            self.link.cut_if_retired(state, token);
+        }
+        is_valid
+    }
 }
 
 impl fmt::Display for Caller {
@@ -55,7 +65,7 @@ impl fmt::Display for Caller {
             Who::Member { id, .. } => write!(f, "node n{id}"),
             Who::Invited { secret, .. } => write!(f, "invitation {:016x}", trust::id_of(secret)),
         }?;
-        write!(f, " at {}", self.ip)
+        write!(f, " at {}", self.link.remote.ip())
     }
 }
 
@@ -76,7 +86,7 @@ pub(crate) async fn identify(
                 request.extensions_mut().insert(Arc::new(Caller {
                     who,
                     token,
-                    ip: link.remote.ip(),
+                    link: Arc::clone(&link),
                 }))
             }
             Err(status) => {

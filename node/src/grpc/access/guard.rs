@@ -14,7 +14,6 @@ use super::rules::{Needs, Rule, Ruled, quoted};
 use crate::audit;
 use crate::grpc::{Calls, header};
 use crate::runtime::Instant;
-use crate::security::tokens;
 
 /// A service whose calls are checked first.
 pub(crate) struct Guarded<S>(pub(crate) S);
@@ -191,11 +190,7 @@ impl Check {
 
     /// Whether the credential and its token are still valid. A stream of calls was authenticated when it was opened.
     fn check_present(&self, state: &State) -> Result<(), Status> {
-        let credential = self.caller.as_deref().and_then(Caller::credential);
-        let token = self.caller.as_ref().and_then(|caller| caller.token);
-        let is_present = credential
-            .zip(token)
-            .is_some_and(|(it, token)| tokens::is_valid(state, token, trust::id_of(&it.hash)));
+        let is_present = self.caller.as_ref().is_some_and(|caller| caller.is_present(state));
         is_present.then_some(()).ok_or_else(caller::unknown_token)
     }
 
