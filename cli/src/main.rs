@@ -53,9 +53,11 @@ use std::ffi::OsString;
 use std::panic;
 use std::process::{self, ExitCode};
 
+use args::Command;
 use codes::Exit;
 use errors::Failure;
 use output::{Format, Output};
+use rustix::fs::Mode;
 
 fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
@@ -66,6 +68,7 @@ fn main() -> ExitCode {
         Err(error) => return ExitCode::from(usage::report(&error, words, guessed).number()),
     };
     let output = Output { format: args.output };
+    keep_data_private(&args.command);
     let outcome = commands::run(&args.command, output);
     let exit = outcome.as_ref().map_or_else(|failure| failure.code.exit(), |exit| *exit);
     log::finish(exit);
@@ -75,9 +78,22 @@ fn main() -> ExitCode {
     ExitCode::from(exit.number())
 }
 
+/// What these commands write is for their user only: it has all data, and the CA's key. sled creates its files by
+/// itself, so only the umask reaches them. Other commands keep the caller's, for exports and the programs they run.
+fn keep_data_private(command: &Command) {
+    use Command::{Backup, Form, Join, Recover, Restore, Serve};
+    if matches!(command, Serve(_) | Join(_) | Form(_) | Backup(_) | Restore(_) | Recover(_)) {
+        rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    }
+}
+
 /// A panic is a bug of ours, is said to be one, and ends the process with exit code 70.
 fn end_on_panic(output: Output) {
     panic::set_hook(Box::new(move |found| {
+        if holdfast_node::store::is_panic_expected() {
+            // The store reports it as damage.
+            return;
+        }
         let place = found.location().map(ToString::to_string).unwrap_or_default();
         let what = found.payload_as_str().unwrap_or("it panicked");
         log::finish(Exit::Bug);

@@ -92,13 +92,16 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
         .map_err(|error| Failure::bug(format!("cannot start the runtime: {error}")))?;
     let served = runtime.block_on(async {
         let stop = stop_signal()?;
-        holdfast_node::serve_with(config, access, Box::pin(stop))
-            .await
-            .map_err(|error| failure(&error))
+        Outcome::Ok(holdfast_node::serve_with(config, access, Box::pin(stop)).await)
     });
     // Whatever still blocks a thread must not hold up a supervisor.
     runtime.shutdown_timeout(SHUTDOWN_WITHIN);
-    served.map(|()| Exit::Done)
+    match served? {
+        Ok(()) => Ok(Exit::Done),
+        Err(error) if !error.asks_restart() => Err(failure(&error)),
+        Err(_) if IS_STOPPING.load(Ordering::Relaxed) => Ok(Exit::Done),
+        Err(error) => Err(failure(&error).cause(holdfast_node::process::restart().to_string())),
+    }
 }
 
 /// One thread for each processor but one, which is left to the threads that write to the disk. More only wake

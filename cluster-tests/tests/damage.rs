@@ -129,7 +129,10 @@ pub(crate) fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 /// Damages a file where it is used; says how.
 pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String> {
     let mut bytes = std::fs::read(file)?;
-    let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
+    // The last block of a file of the log has a mark, and no records.
+    let is_log = file.extension().is_some_and(|extension| extension == "log");
+    let records = if is_log { bytes.len().saturating_sub(4096) } else { bytes.len() };
+    let used = bytes[..records].iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
     let at = random.random_range(0..used);
     let how = match random.random_range(0..4) {
         0 => {
@@ -153,9 +156,9 @@ pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String>
 /// Whether the last error of a log names a file, or the database that it is part of, and a way out.
 pub(crate) fn names(log: &str, file: &Path) -> bool {
     let (_, error) = log.rsplit_once("error[").unwrap_or_default();
-    let database =
-        file.ancestors().find(|dir| dir.ends_with("bodies") || dir.ends_with("raft-log"));
-    let name = database.unwrap_or(file).file_name().unwrap_or_default().to_string_lossy();
+    let mut names = file.iter().rev().map(|name| name.to_string_lossy());
+    let database = names.clone().find(|name| name.starts_with("state-") || name == "raft-log");
+    let name = database.or_else(|| names.next()).unwrap_or_default();
     error.contains(&*name) && error.contains("join a new")
 }
 

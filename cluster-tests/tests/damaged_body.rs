@@ -1,16 +1,15 @@
 //! A stored body that the disk does not return as it was written: reading it there is refused, nothing
-//! else is, other nodes serve it, and it never travels in a snapshot.
+//! else is, other nodes serve it, it never travels in a snapshot, and the node fetches it again.
 //!
-//! Regression: each read of such a body stopped its node, also after a restart, and named neither the
-//! object nor the file.
+//! Regressions: each read of such a body stopped its node, also after a restart, and named neither the
+//! object nor the file. One such body made every backup fail, although other nodes had it.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::ClientConfig;
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
-use holdfast_cluster_tests::{Cluster, HANG, Options, bound, wait_for};
+use holdfast_cluster_tests::{Cluster, HANG, Options};
 use holdfast_proto::v1;
 use holdfast_proto::v1::objects_client::ObjectsClient;
 use tonic::transport::Channel;
@@ -20,7 +19,7 @@ use tonic_types::StatusExt as _;
 /// Large enough for a file.
 const BODY_BYTES: usize = 300 << 10;
 
-fn store(cluster: &Cluster, first: usize) -> ClusterStore {
+pub(crate) fn store(cluster: &Cluster, first: usize) -> ClusterStore {
     let mut endpoints = cluster.endpoints();
     endpoints.rotate_left(first);
     let mut config = ClientConfig::new(endpoints);
@@ -29,39 +28,59 @@ fn store(cluster: &Cluster, first: usize) -> ClusterStore {
 }
 
 /// Bytes that differ from object to object.
-fn body(seed: u8) -> Vec<u8> {
+pub(crate) fn body(seed: u8) -> Vec<u8> {
     let mut bytes = vec![0; BODY_BYTES];
     blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
     bytes
 }
 
-/// The files on a node that hold a body, whatever the library has put around it.
-fn files_of(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for state in std::fs::read_dir(cluster.data_dir(index))? {
-        let large = state?.path().join("bodies/large");
-        for file in std::fs::read_dir(large).into_iter().flatten() {
-            let path = file?.path();
-            // One that is still being written has another name.
-            let is_whole = path.extension().is_none();
-            if is_whole && std::fs::read(&path)?.windows(bytes.len()).any(|part| part == bytes) {
-                found.push(path);
-            }
-        }
-    }
-    Ok(found)
+/// The file in a data directory that holds a body, whatever the library has put around it.
+fn file_of(dir: &Path, bytes: &[u8]) -> Option<PathBuf> {
+    crate::damage::files(dir).ok()?.into_iter().find(|path| {
+        // One that is still being written has another name.
+        let is_body = path.parent().is_some_and(|dir| dir.ends_with("large"));
+        is_body && path.extension().is_none() && offset(path, bytes).is_some()
+    })
 }
 
-/// Changes one byte of a body on the disk of a node, which is restarted.
-async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<PathBuf> {
-    let what = "the body is in its file";
-    let path = cluster.wait(what, || async { files_of(cluster, index, bytes).ok()?.pop() }).await?;
-    // In good order: after a crash the log would write it again.
+fn offset(file: &Path, bytes: &[u8]) -> Option<usize> {
+    std::fs::read(file).ok()?.windows(bytes.len()).position(|part| part == bytes)
+}
+
+/// Changes one bit of these bytes in a file; `false` if it does not have them.
+pub(crate) fn flip(file: &Path, bytes: &[u8]) -> anyhow::Result<bool> {
+    let Some(at) = offset(file, bytes) else { return Ok(false) };
+    let mut content = std::fs::read(file)?;
+    content[at + bytes.len() / 2] ^= 1;
+    std::fs::write(file, content)?;
+    Ok(true)
+}
+
+/// Changes one bit of a body in the directory of a stopped node.
+pub(crate) fn damage_at_rest(dir: &Path, bytes: &[u8]) -> anyhow::Result<PathBuf> {
+    let path = file_of(dir, bytes).context("the body has no file")?;
+    ensure!(flip(&path, bytes)?);
+    Ok(path)
+}
+
+/// Stops a node in good order, so that its stored state has its whole log.
+pub(crate) async fn stop(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
     cluster.term(index)?;
-    cluster.wait_end(index, bound(Duration::from_secs(5))).await?;
-    let mut damaged = std::fs::read(&path)?;
-    damaged[BODY_BYTES / 2] ^= 1;
-    std::fs::write(&path, damaged)?;
+    ensure!(cluster.wait_end(index, HANG).await?.success(), "an orderly stop");
+    Ok(())
+}
+
+async fn intact(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<PathBuf> {
+    let dir = cluster.data_dir(index);
+    cluster.wait("the body is in its file", || async { file_of(&dir, bytes) }).await
+}
+
+/// Changes one bit of a body on the disk of a node, which is restarted.
+async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<PathBuf> {
+    intact(cluster, index, bytes).await?;
+    // After a crash the log would write it again.
+    stop(cluster, index).await?;
+    let path = damage_at_rest(&cluster.data_dir(index), bytes)?;
     cluster.start_node(index)?;
     cluster.settled().await?;
     Ok(path)
@@ -69,9 +88,14 @@ async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result
 
 /// Loads an object from one node, as a program without a library does.
 pub(crate) async fn load_from(endpoint: &str, id: Id) -> anyhow::Result<Result<(), Status>> {
+    load(endpoint, id, false).await
+}
+
+async fn load(endpoint: &str, id: Id, local: bool) -> anyhow::Result<Result<(), Status>> {
     let endpoint = format!("http://{endpoint}");
     let mut objects = ObjectsClient::new(Channel::from_shared(endpoint)?.connect().await?);
-    let request = v1::LoadObjectsRequest { ids: vec![id.get()], ..Default::default() };
+    let read = Some(v1::ReadOptions { local });
+    let request = v1::LoadObjectsRequest { ids: vec![id.get()], read, ..Default::default() };
     let mut parts = objects.load_objects(request).await?.into_inner();
     loop {
         match parts.message().await {
@@ -82,47 +106,52 @@ pub(crate) async fn load_from(endpoint: &str, id: Id) -> anyhow::Result<Result<(
     }
 }
 
-async fn alarm(cluster: &Cluster, index: usize) -> anyhow::Result<String> {
-    let what = format!("n{} raises the alarm", index + 1);
-    wait_for(&what, bound(Duration::from_secs(5)), || async {
-        let alarms = cluster.status(index).await.ok()?.alarms;
-        alarms.into_iter().find(|alarm| alarm.starts_with("copy-damaged: "))
-    })
-    .await
+/// The alarm of a node that answers, if it is raised.
+async fn alarm(cluster: &Cluster, index: usize) -> Option<Option<String>> {
+    let alarms = cluster.status(index).await.ok()?.alarms;
+    Some(alarms.into_iter().find(|alarm| alarm.starts_with("copy-damaged: ")))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_body_is_refused_there_and_served_elsewhere() -> anyhow::Result<()> {
-    let options = Options { hide_endpoints: true, ..Options::default() };
+async fn a_damaged_body_is_served_elsewhere_until_it_is_fetched_again() -> anyhow::Result<()> {
+    let options = Options { hide_endpoints: true, network: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let hit = cluster.follower().await?;
-    let saver = store(&cluster, hit);
+    let (saver, endpoint) = (store(&cluster, hit), cluster.endpoint(hit));
     let damaged = saver.save(&Object::new("Job", body(1))).await?;
     let whole = saver.save(&Object::new("Job", body(2))).await?;
     let path = damage(&cluster, hit, &body(1)).await?;
 
+    cluster.partition(&[hit]);
     for _ in 0..2 {
-        let status =
-            load_from(&cluster.endpoint(hit), damaged).await?.err().context("it was loaded")?;
+        let status = load(&endpoint, damaged, true).await?.err().context("it was loaded")?;
         ensure!(status.code() == Code::Unavailable, "{status:?}");
         let reason = status.get_details_error_info().context("details")?.reason;
         ensure!(reason == "COPY_DAMAGED", "{status:?}");
         for named in [damaged.to_string(), path.display().to_string()] {
             ensure!(status.message().contains(&named), "{named} is not named: {status:?}");
         }
-        load_from(&cluster.endpoint(hit), whole).await??;
+        load(&endpoint, whole, true).await??;
     }
-    let alarm = alarm(&cluster, hit).await?;
-    let help = format!("holdfast members remove n{}", hit + 1);
-    ensure!(alarm.contains(&path.display().to_string()) && alarm.contains(&help), "{alarm}");
+    let raised = cluster.wait("the alarm", || async { alarm(&cluster, hit).await? }).await?;
+    ensure!(raised.contains(&path.display().to_string()), "{raised}");
+    let (file, other) = (cluster.dir().join("file"), cluster.endpoint((hit + 1) % 3));
+    let (file, endpoints) = (file.to_string_lossy(), format!("{endpoint},{other}"));
+    let backup = ["backup", &file, "--verify", "--local", "--endpoints"];
+    let ended = cluster.succeed(&[&backup[..], &[&endpoints]].concat())?;
+    ensure!(ended.stderr.contains(&format!("beginning again at {other}")), "{ended:?}");
 
-    // A program that begins with this node gets the object from another one.
-    let loaded = store(&cluster, hit).load(damaged).await?;
-    ensure!(loaded.root().body == body(1), "other bytes");
-    std::fs::remove_file(&path)?;
-    let status =
-        load_from(&cluster.endpoint(hit), damaged).await?.err().context("it was loaded")?;
-    ensure!(status.message().contains("is missing"), "{status:?}");
+    cluster.heal();
+    let is_cleared = || async { alarm(&cluster, hit).await?.is_none().then_some(()) };
+    cluster.wait("the alarm clears", is_cleared).await?;
+    load_from(&endpoint, damaged).await??;
+
+    // A program that begins with this node gets the object, and so does a backup that knows no other node.
+    std::fs::remove_file(intact(&cluster, hit, &body(1)).await?)?;
+    ensure!(store(&cluster, hit).load(damaged).await?.root().body == body(1), "other bytes");
+    std::fs::remove_file(intact(&cluster, hit, &body(2)).await?)?;
+    cluster.succeed(&[&backup[..], &[&endpoint]].concat())?;
+    intact(&cluster, hit, &body(2)).await?;
     cluster.finish().await
 }
 
@@ -152,13 +181,9 @@ async fn a_damaged_body_does_not_travel_in_a_snapshot() -> anyhow::Result<()> {
     client.cluster().move_lead(Some(number(hit))).await?;
 
     let joined = cluster.join()?;
-    alarm(&cluster, hit).await.context("the leader meets the damage when it sends the snapshot")?;
-    let status = cluster.status(joined).await;
-    ensure!(status.is_err() || status?.snapshots_installed == 0, "a damaged snapshot was taken in");
-    let heir = (0..3).find(|index| *index != hit).context("there are three")?;
-    client.cluster().move_lead(Some(number(heir))).await?;
-    cluster.settled().await.context("another leader has a whole copy to send")?;
+    cluster.settled().await.context("the leader fetches the body, and sends the snapshot again")?;
+    ensure!(cluster.log(hit)?.contains("was replaced from"), "the leader has met no damage");
     load_from(&cluster.endpoint(joined), id).await??;
-    ensure!(!files_of(&cluster, joined, &body(1))?.is_empty(), "it has other bytes");
+    intact(&cluster, joined, &body(1)).await?;
     cluster.finish().await
 }

@@ -220,6 +220,9 @@ async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> 
     cluster.finish().await
 }
 
+/// More than the files that a node has for a moment only, such as `HEARD.new`.
+const PASSING_FILES: u64 = 8;
+
 /// Makes empty files until only so many more can be made.
 fn use_inodes_up(disk: &LoopFs, leave: u64) -> anyhow::Result<PathBuf> {
     let ballast = disk.path().join("ballast");
@@ -248,14 +251,14 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
     }
 
     // The other two are a majority.
-    let first = use_inodes_up(&disks[0], FLOOR_INODES - 1)?;
+    let first = use_inodes_up(&disks[0], FLOOR_INODES - PASSING_FILES)?;
     wait_for("another node leads", bound(MOVED_WITHIN), || async {
         cluster.leader_now().await.filter(|leader| *leader != 0)
     })
     .await?;
     state.set(object, "more", large.clone()).await.context("the other two have inodes")?;
 
-    let second = use_inodes_up(&disks[1], FLOOR_INODES - 1)?;
+    let second = use_inodes_up(&disks[1], FLOOR_INODES - PASSING_FILES)?;
     // A value that is there already does not grow.
     let mut news = 0;
     let refused = wait_for("growth is refused", bound(MOVED_WITHIN), || {

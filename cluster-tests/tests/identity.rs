@@ -311,7 +311,7 @@ fn refused(ended: &Ended, code: &str, exit: i32, names: &[&str]) -> anyhow::Resu
 }
 
 /// Copies the directory of a node as it is at one moment. A copy of files that are being written is damaged.
-fn copy_node(cluster: &Cluster, index: usize, to: &PathBuf) -> anyhow::Result<()> {
+pub(crate) fn copy_node(cluster: &Cluster, index: usize, to: &PathBuf) -> anyhow::Result<()> {
     let Some(pid) = cluster.pid(index) else { return copy_dir(&cluster.data_dir(index), to) };
     cluster.pause(index)?;
     let pid = Pid::from_raw(pid.try_into()?).context("a pid")?;

@@ -44,7 +44,8 @@ async fn a_million_keys() -> anyhow::Result<()> {
         let role = if index == leader { "leader" } else { "follower" };
         let memory = Memory::of(cluster.pid(index).context("it runs")?)?;
         report(&format!("{of}: memory of n{}, {role}", index + 1), memory);
-        let bytes = bytes_below(&cluster.data_dir(index))?;
+        let data = cluster.data_dir(index);
+        let bytes = bytes_below(&data)? - bytes_below(&data.join("ballast"))?;
         report(&format!("{of}: directory of n{}, {role}", index + 1), mib(bytes));
     }
 

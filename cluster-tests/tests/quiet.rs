@@ -4,10 +4,13 @@
 //! fails before it takes one from that stream is called again at once, for ever: 0.8 of a core with
 //! one follower down.
 
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::ensure;
-use holdfast_cluster_tests::{Cluster, cpu_time, is_timed, report, scale};
+use anyhow::{Context as _, ensure};
+use holdfast_cluster_tests::{
+    Cluster, HANG, NodeProcess, cpu_time, is_timed, report, scale, skip, wait_for,
+};
 use tokio::time::Instant;
 
 /// Of one core, for all live nodes together.
@@ -43,4 +46,29 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
     let status = cluster.status(leader).await?;
     ensure!(status.header.term == term, "there was an election in an idle cluster");
     cluster.finish().await
+}
+
+/// Regression: sled's flusher synced twice a second. A [`Cluster`] has an open session, which needs rare ticks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_clients_does_not_sync() -> anyhow::Result<()> {
+    if !Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success()) {
+        return skip("strace is missing, or not allowed");
+    }
+    let dir = tempfile::tempdir()?;
+    let data = dir.path().join("data").to_string_lossy().into_owned();
+    let args = ["serve", "--form", "--client-addr=127.0.0.1:0", "--peer-addr=127.0.0.1:0"];
+    let args = args.into_iter().chain(["--data-dir", &data]).map(str::to_owned).collect();
+    let mut node = NodeProcess::new(args, Vec::new(), &dir.path().join("log"))?;
+    node.start()?;
+    wait_for("it serves", HANG, async || node.tail(20).contains("serves clients").then_some(()))
+        .await?;
+    let attach = format!("--attach={}", node.pid().context("it runs")?);
+    let is_quiet = async || {
+        let mut strace = Command::new("timeout");
+        strace.args(["2", "strace", "-f", "--trace=fsync,fdatasync,sync_file_range", &attach]);
+        let ended = tokio::task::spawn_blocking(move || strace.output()).await.ok()?.ok()?;
+        let said = String::from_utf8_lossy(&ended.stderr);
+        (said.contains(" attached") && !said.contains("sync")).then_some(())
+    };
+    wait_for("it does not sync for two seconds", HANG, is_quiet).await
 }

@@ -32,7 +32,7 @@ const DISK: u64 = 2 << 30;
 const NOTICED_WITHIN: Duration = millis(2_500);
 
 /// A master at work: it holds a lease and a change source, and neither may be lost.
-struct AtWork {
+pub(crate) struct AtWork {
     client: Client,
     holder: LeaseHolder,
     source: i64,
@@ -42,13 +42,14 @@ struct AtWork {
 }
 
 impl AtWork {
-    async fn start(cluster: &Cluster) -> anyhow::Result<AtWork> {
+    pub(crate) async fn start(cluster: &Cluster) -> anyhow::Result<AtWork> {
         let client = cluster.client();
         let object = client.state().get_object_id("poller", "Test").await?;
         client.state().set(object, "last", "00000000").await?;
         let source = client.change_sources().find_id("owned").await?;
         let spare = client.change_sources().find_id("spare").await?;
         // A master that is known: with its name comes growth.
+        client.masters().find_id("known").await?;
         let opened = LeaseHolder::open(&client, "at-work", &Instance::random(), bound(TTL)).await?;
         let Opened::Granted(holder) = opened else { bail!("it is taken: {opened:?}") };
         let Claimed::Granted { token } = holder.claim(source).await? else { bail!("it is free") };
@@ -57,10 +58,16 @@ impl AtWork {
 
     /// Everything that must go on when nothing may grow.
     async fn goes_on(&self, round: u32) -> anyhow::Result<()> {
-        let (state, sources) = (self.client.state(), self.client.change_sources());
+        let state = self.client.state();
+        state.set(self.object, "last", format!("{round:08}")).await.context("an overwrite")?;
+        self.keeps_its_claims().await
+    }
+
+    /// Everything that must go on when nothing may be stored.
+    pub(crate) async fn keeps_its_claims(&self) -> anyhow::Result<()> {
+        let sources = self.client.change_sources();
         self.holder.check().context("the lease")?;
         self.client.masters().keep_alive(self.holder.lease().id).await.context("a keep-alive")?;
-        state.set(self.object, "last", format!("{round:08}")).await.context("an overwrite")?;
         let Claimed::Granted { token } = self.holder.claim(self.spare).await.context("a claim")?
         else {
             bail!("nobody else wants it");
@@ -152,7 +159,6 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
     let args = ["--quota-bytes", &QUOTA.to_string()].map(str::to_owned).to_vec();
     let cluster = Cluster::start(3, Options { args, ..Options::default() }).await?;
     let at_work = AtWork::start(&cluster).await?;
-    at_work.client.masters().find_id("known").await?;
     let mut pile = Pile::start(&at_work.client).await?;
     let refused = pile.grow_until("QUOTA_FULL", 30).await?;
     let (actual, asked) = (number(&refused, "actual")?, number(&refused, "asked")?);
@@ -237,19 +243,19 @@ async fn at_the_quota_and_one_byte_beyond() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-fn free(path: &Path) -> anyhow::Result<u64> {
+pub(crate) fn free(path: &Path) -> anyhow::Result<u64> {
     let stat = rustix::fs::statvfs(path)?;
     Ok(stat.f_bavail * stat.f_frsize)
 }
 
 /// Takes space until only so much is left.
 fn fill(path: &Path, leave: u64) -> anyhow::Result<PathBuf> {
-    let ballast = path.join("ballast");
-    let file = std::fs::File::create(&ballast)?;
+    let filler = path.join("filler");
+    let file = std::fs::File::create(&filler)?;
     let take = free(path)?.checked_sub(leave).context("less is left already")?;
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, take)?;
     file.sync_all()?;
-    Ok(ballast)
+    Ok(filler)
 }
 
 fn floor() -> Vec<String> {
@@ -267,11 +273,10 @@ async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Resu
     let options = Options { args: floor(), data_dirs, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let at_work = AtWork::start(&cluster).await?;
-    at_work.client.masters().find_id("known").await?;
     let mut pile = Pile::start(&at_work.client).await?;
     pile.grow().await.context("there is room")?;
 
-    let ballast = fill(&disk.path(), FLOOR + (32 << 20))?;
+    let filler = fill(&disk.path(), FLOOR + (32 << 20))?;
     let refused = pile.grow_until("DISK_FULL", 1000).await?;
     let (actual, allowed) = (number(&refused, "actual")?, number(&refused, "allowed")?);
     ensure!(allowed == FLOOR && actual < FLOOR, "{refused}");
@@ -294,7 +299,7 @@ async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Resu
         format!("{round} rounds of a master at work, {} MiB left", free(&disk.path())? >> 20),
     );
 
-    std::fs::remove_file(ballast)?;
+    std::fs::remove_file(filler)?;
     let freed = Instant::now();
     wait_for("it grows again", bound(NOTICED_WITHIN), || async {
         let client = at_work.client.state();
@@ -318,8 +323,8 @@ async fn deleted_data_takes_no_disk_space_before_long() -> anyhow::Result<()> {
     }
     let state_bytes = |index: usize| {
         let dir = cluster.data_dir(index);
-        let (all, log) = (bytes_below(&dir).ok()?, bytes_below(&dir.join("raft-log")).ok()?);
-        all.checked_sub(log)
+        let bytes = |name| bytes_below(&dir.join(name)).ok();
+        bytes("")?.checked_sub(bytes("raft-log")? + bytes("ballast")?)
     };
     let on_disk =
         async || state_bytes(0).filter(|bytes| *bytes > u64::from(values) * VALUE_BYTES as u64);
@@ -356,13 +361,12 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
     let options = Options { args: floor(), data_dirs: Some(data_dirs), ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let at_work = AtWork::start(&cluster).await?;
-    at_work.client.masters().find_id("known").await?;
     let mut pile = Pile::start(&at_work.client).await?;
     let admin = cluster.client().cluster();
     admin.move_lead(Some(1)).await?;
     ensure!(cluster.leader().await? == 0, "n1 leads");
 
-    let ballast = fill(&disk.path(), FLOOR - (1 << 20))?;
+    let filler = fill(&disk.path(), FLOOR - (1 << 20))?;
     wait_for("another node leads", bound(NOTICED_WITHIN), || async {
         cluster.leader_now().await.filter(|leader| *leader != 0)
     })
@@ -378,7 +382,7 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
         cluster.leader_now().await.filter(|leader| *leader != 0)
     })
     .await?;
-    std::fs::remove_file(ballast)?;
+    std::fs::remove_file(filler)?;
     wait_for_alarm(&cluster, "disk-low", 0).await?;
     admin.move_lead(Some(1)).await?;
     pile.grow().await.context("n1 has room")?;

@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-#[cfg(not(feature = "sim"))]
-use crate::store::StateStore;
-
 /// The alarms of one node; cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Alarms {
@@ -36,19 +33,6 @@ impl Alarms {
         if raised.insert(name, text.clone()).is_none() {
             tracing::error!("alarm {name}: {text}");
         }
-    }
-
-    /// Raises an alarm when a body is damaged in this store. It stays until the node starts again.
-    #[cfg(not(feature = "sim"))]
-    pub(crate) fn follow_damage(&self, store: &StateStore, node: u64) {
-        let alarms = self.clone();
-        store.on_damage(Box::new(move |damage| {
-            let help = format!(
-                "while the other nodes are healthy, remove this one (holdfast members remove \
-                 n{node}) and join it again with an empty data directory"
-            );
-            alarms.raise(COPY_DAMAGED, format!("{damage}; {help}"));
-        }));
     }
 
     pub(crate) fn clear(&self, name: &'static str) {

@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::propose::Proposer;
 use crate::quota::Quota;
 use crate::raft::appends::REDIAL_AFTER;
+use crate::raft::committed::Committed;
 use crate::raft::convert;
 use crate::raft::inbox::Inbox;
 use crate::raft::log::Log;
@@ -26,6 +27,7 @@ use crate::raft::network::Peers;
 use crate::raft::notices::Notices;
 use crate::raft::outbox::Factory;
 use crate::raft::peer::SnapshotCounters;
+use crate::raft::repair::open_log;
 use crate::raft::roster::Trust;
 use crate::raft::types::{Member, Raft};
 use crate::read::Reads;
@@ -47,8 +49,8 @@ pub(crate) struct Parts {
     /// This node as the only member of the cluster that it is to form, should that not have
     /// happened yet.
     pub(crate) forms: Option<Member>,
-    /// Whether the directory is a copy of which the operator says that nothing else runs on one.
-    pub(crate) is_moved: bool,
+    /// The term that the state must have reached before this node stands for election.
+    pub(crate) first_term: u64,
     /// Set once, by whatever makes the node stop by itself.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
 }
@@ -78,27 +80,24 @@ impl From<StoreError> for Unusable {
 
 /// A node at work.
 pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
-    let Parts { config, dir, peers, forms, is_moved, stop_reason } = parts;
+    let Parts { config, dir, peers, forms, first_term, stop_reason } = parts;
     let Opened { log, raft_log, store, machine } = open(&dir).await?;
     let applied = machine.applied();
     applied.fit_history(config.quota_bytes);
     let snapshots = Arc::new(SnapshotCounters::default());
-    let in_doubt = take_stock(&peers, &raft_log, &applied, is_moved).await?;
+    take_stock(&peers, &raft_log, &applied, first_term).await?;
     let ms = Duration::from_millis;
     let pace = Pace::new(ms(config.heartbeat_ms), ms(config.election_min_ms));
     let notices = Notices::default();
+    let committed = Arc::new(Committed::new(raft_log.clone(), &applied, stop_reason.clone()));
     let factory = Factory {
+        log: raft_log,
         peers: peers.clone(),
         counters: Arc::clone(&snapshots),
         pace: Arc::clone(&pace),
         notices: notices.clone(),
     };
-    let own = peers.own().node_id;
-    let raft = Raft::new(own, raft_config(&config, !in_doubt)?, factory, raft_log, machine);
-    let raft = pace.drive(raft).await.map_err(Unusable::damaged)?;
-    if let Some(member) = forms {
-        form(&raft, own, member).await?;
-    }
+    let raft = start_raft(&config, factory, machine, forms).await?;
     let tasks = runtime::Tasks::default();
     follow_members(&raft, &peers, &tasks);
     let inbox = Inbox {
@@ -107,6 +106,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         pace: Arc::clone(&pace),
         applied: Arc::clone(&applied),
         lag: Arc::default(),
+        committed,
     };
     let lead = leadership::follow(&inbox, config.election_max_ms, &tasks);
     let reads =
@@ -142,10 +142,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         dir,
     });
     background(&node);
-    // A node without others is not in doubt, but its directory has yet to be accepted.
-    if is_moved {
-        node.tasks.spawn(standing::settle(Arc::clone(&node)));
-    }
+    node.tasks.spawn(standing::settle(Arc::clone(&node), first_term));
     Ok(node)
 }
 
@@ -158,38 +155,37 @@ struct Opened {
 }
 
 async fn open(dir: &DataDir) -> Result<Opened, Unusable> {
-    let dir = dir.clone();
-    let (log, log_start, store, rows) = runtime::blocking(move || {
-        let (store, rows) = StateStore::open(&dir)?;
-        let (log, log_start) = LogStore::open(&dir, store.synced_index())?;
-        Ok::<_, StoreError>((log, log_start, store, rows))
+    let (of_state, of_log) = (dir.clone(), dir.clone());
+    let (store, machine) = runtime::blocking(move || {
+        let (store, rows) = StateStore::open(&of_state)?;
+        let machine = StateMachine::new(store.clone(), rows).map_err(|fault| {
+            Unusable::Damaged(format!("{} is damaged: {fault}", of_state.state_dir().display()))
+        })?;
+        Ok::<_, Unusable>((store, machine))
     })
     .await?;
-    let machine = runtime::blocking({
-        let store = store.clone();
-        move || StateMachine::new(store, rows)
-    })
-    .await
-    .map_err(Unusable::damaged)?;
+    let state = machine.applied().state();
+    let (log, log_start) = runtime::blocking(move || open_log(&of_log, &state)).await?;
     let raft_log = Log::new(log.clone(), log_start).map_err(Unusable::damaged)?;
     let (has, purged) = (applied_index(&machine.applied().state()), raft_log.purged_index());
     if has < purged {
         let cause = format!(
             "the state ends with entry {has}, and the log begins after {purged}: the end of the file \
-             `changes` in `state-…` is damaged"
+             `db` in {} is damaged",
+            dir.state_dir().display()
         );
         return Err(Unusable::damaged(cause));
     }
     Ok(Opened { log, raft_log, store, machine })
 }
 
-/// Finds out, before consensus starts, whether this node may take part: true if it is in doubt.
+/// Finds out, before consensus starts, whether this node may take part.
 async fn take_stock(
     peers: &Peers,
     log: &Log,
     applied: &Arc<Applied>,
-    is_moved: bool,
-) -> Result<bool, Unusable> {
+    first_term: u64,
+) -> Result<(), Unusable> {
     let meta = snapshot_meta(&applied.state()).map_err(Unusable::damaged)?;
     let members = meta.last_membership.membership();
     peers.roster().set_members(members.nodes());
@@ -202,13 +198,28 @@ async fn take_stock(
     }
     peers.roster().begin(began_at, applied);
     standing::warn_of_shared_address(peers);
-    standing::ask(peers).await.map_err(Unusable::Unfit)?;
-    let is_alone = members.voter_ids().eq([peers.own().node_id]);
-    let in_doubt = is_moved && !is_alone;
-    if in_doubt {
-        peers.roster().set_trust(Trust::None);
+    let term = meta.last_log_id.map_or(0, |applied| applied.leader_id.term);
+    if term < first_term && peers.roster().is_trusted() {
+        peers.roster().set_trust(Trust::Votes);
     }
-    Ok(in_doubt)
+    standing::ask(peers).await.map_err(Unusable::Unfit)
+}
+
+async fn start_raft(
+    config: &Config,
+    factory: Factory,
+    machine: StateMachine,
+    forms: Option<Member>,
+) -> Result<Raft, Unusable> {
+    let Factory { log, peers, pace, .. } = factory.clone();
+    let (own, roster) = (peers.own().node_id, peers.roster());
+    let raft = Raft::new(own, raft_config(config, roster.is_trusted())?, factory, log, machine);
+    let raft = pace.drive(raft).await.map_err(Unusable::damaged)?;
+    roster.follow_syncs(&raft);
+    if let Some(member) = forms {
+        form(&raft, own, member).await?;
+    }
+    Ok(raft)
 }
 
 /// A node that does not stand for election yet is told later that it may.
@@ -266,16 +277,18 @@ fn background(node: &Arc<Node>) {
     node.tasks.spawn(ticks);
     let transfers = node.snapshots.transfers.clone();
     let keep = node.config.log_keep_entries;
-    node.tasks.spawn(trim::run(
+    node.tasks.spawn(trim::watch(
         node.raft.clone(),
         node.log.clone(),
         node.store.clone(),
         transfers,
+        Arc::clone(&node.quota),
         keep,
     ));
     // These hold the node weakly through their task's owner: the node aborts them.
     node.tasks.spawn(members::complete(Arc::clone(node), node.lead.clone()));
     node.tasks.spawn(health::run(Arc::clone(node)));
+    node.tasks.spawn(standing::remember(Arc::clone(node.peers.roster())));
     node.tasks.spawn(level::raise(Arc::clone(node)));
     let watched = Arc::clone(node);
     node.tasks.spawn(async move {

@@ -84,7 +84,7 @@ pub struct Config {
     /// The most that keys and values of the state may take, in bytes: growth beyond it is refused.
     pub quota_bytes: u64,
     /// Growth is refused while less than this is free on the disk of the data directory, in bytes;
-    /// the rest is the reserve from which everything else goes on. 0: no floor.
+    /// the rest is the reserve: overwrites may use half of it, deletes and leases all. 0: no floor.
     pub disk_floor_bytes: u64,
     /// How whoever runs the node writes its log; the node itself only speaks to `tracing`.
     pub log_format: LogFormat,

@@ -17,6 +17,7 @@ use crate::members;
 use crate::node::Node;
 use crate::quota::{NoRoom, QuotaLevel, Space};
 use crate::runtime;
+use crate::store::DataDir;
 
 /// How often. What a disk of 100 MB/s takes in meanwhile is well below the default floor.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -27,10 +28,14 @@ const ANSWER_MAX: Duration = Duration::from_millis(300);
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// How long handing over the lead may take between near nodes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+/// What a byte of the state that waits for the disk will take there.
+const STATE_COPIES: u64 = 2;
 
 /// Looks for ever; also at once when the lead changes, or much was admitted since the last look.
 pub(crate) async fn watch(node: Arc<Node>) {
     node.tasks.spawn(stall::watch(Arc::clone(&node)));
+    node.tasks.spawn(keep_ballast(node.dir.clone()));
+    warn_of_small_disk(&node).await;
     let mut lead = node.lead.clone();
     let mut quota = QuotaLevel::default();
     let mut refused = 0;
@@ -50,6 +55,40 @@ pub(crate) async fn watch(node: Arc<Node>) {
     }
 }
 
+/// Allocates the ballast as soon as there is room for it.
+async fn keep_ballast(dir: DataDir) {
+    loop {
+        let dir = dir.clone();
+        match runtime::blocking(move || dir.keep_ballast()).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            // Another process was faster.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            Err(error) => {
+                tracing::warn!("cannot allocate the ballast for a start on a full disk: {error}");
+                return;
+            }
+        }
+        runtime::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Warns if the disk cannot hold a state of the quota twice, as it must while the state is written anew.
+async fn warn_of_small_disk(node: &Node) {
+    // The next look raises an alarm if the disk does not answer.
+    let Ok(own) = node.look_at_disk().await else { return };
+    let quota = node.quota.quota_bytes();
+    let growth = quota.saturating_mul(2).saturating_sub(node.applied.state().bytes());
+    let needed = growth.saturating_add(own.floor_bytes);
+    if own.free_bytes < needed {
+        let [free, needed, quota] = [own.free_bytes, needed, quota].map(grouped);
+        tracing::warn!(
+            "the disk is too small for the quota: {free} bytes are free, and a quota of {quota} \
+             needs {needed}; use a larger disk, or lower --quota-bytes"
+        );
+    }
+}
+
 impl Node {
     /// Looks at the disk of this node's data. Fails if the disk does not answer in time.
     pub(crate) async fn look_at_disk(&self) -> io::Result<Space> {
@@ -59,6 +98,8 @@ impl Node {
         let looking = Arc::clone(self.quota.looking()).acquire_owned();
         let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
         let looking = looking.map_err(io::Error::other)?;
+        // In this order: what is written between the two is counted twice, not never.
+        let unwritten = self.store.unsynced_bytes() * STATE_COPIES;
         let path = self.dir.path().to_owned();
         let look = runtime::blocking(move || {
             let found = rustix::fs::statvfs(&path);
@@ -66,7 +107,7 @@ impl Node {
             found
         });
         let found = runtime::until(deadline, look).await.ok_or_else(silent)??;
-        let free_bytes = found.f_bavail.saturating_mul(found.f_frsize);
+        let free_bytes = found.f_bavail.saturating_mul(found.f_frsize).saturating_sub(unwritten);
         // Some file systems, such as btrfs, have no table of inodes and count none.
         let free_inodes = if found.f_files == 0 { u64::MAX } else { found.f_favail };
         Ok(self.quota.note_free(self.peers.own().node_id, free_bytes, free_inodes))
@@ -74,6 +115,7 @@ impl Node {
 }
 
 async fn look_at_disks(node: &Arc<Node>) {
+    let finished = node.quota.finished();
     let own = match node.look_at_disk().await {
         Ok(own) => own,
         Err(error) => {
@@ -99,15 +141,15 @@ async fn look_at_disks(node: &Arc<Node>) {
     }
     waste::look(node, &own);
     if !matches!(node.lead.borrow().leader, Leader::Me(_)) {
-        return node.quota.note_voters(None);
+        return node.quota.note_voters(None, finished);
     }
     let answers = ask_voters(node).await;
     if own.is_low && hand_over(node, &answers).await {
-        return node.quota.note_voters(None);
+        return node.quota.note_voters(None, finished);
     }
     let spaces: Vec<Space> =
         answers.iter().map(|(voter, answer)| space(*voter, answer)).chain([own]).collect();
-    node.quota.note_voters(Some((&spaces, node.raft.voter_ids().count())));
+    node.quota.note_voters(Some((&spaces, node.raft.voter_ids().count())), finished);
 }
 
 /// What the other voters say of their disks; those that do not answer are left out.

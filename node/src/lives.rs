@@ -6,7 +6,11 @@
 //!
 //! Invariant: the count of starts never falls, and what was forgotten stays forgotten.
 
+mod fork;
+
 use std::collections::BTreeMap;
+
+pub(crate) use fork::{Fork, Guest};
 
 /// What was heard of another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +21,19 @@ pub struct HeardOf {
     pub starts: u64,
     /// The nonce that came with it. Another one with the same start is that of another copy of the
     /// directory.
+    pub nonce: u64,
+    /// How far its log is known to have gone. It may lag behind what the running node knows.
+    pub had: Option<Had>,
+}
+
+/// What a node had on its disk. Later values are greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Had {
+    /// The term of the leader at that time.
+    pub term: u64,
+    /// The term and the index of its last entry.
+    pub last: (u64, u64),
+    /// The nonce of the start that said so.
     pub nonce: u64,
 }
 
@@ -29,6 +46,12 @@ pub(crate) struct OwnLife {
     pub(crate) is_copy: bool,
     /// Why the node may never vote or acknowledge again.
     pub(crate) forgot: Option<String>,
+    /// A random number that every copy draws anew; 0 before the first one.
+    pub(crate) ticket: u64,
+    /// The last fork that this node has decided to take part in.
+    pub(crate) fork: Option<Fork>,
+    /// The node stands for election only with a state of this term or a later one: that of its fork.
+    pub(crate) first_term: u64,
 }
 
 impl OwnLife {
@@ -54,12 +77,13 @@ impl Heard {
         self.0.get(&node).copied()
     }
 
-    /// Whether that is not known, and no earlier start than the one known.
+    /// Whether that is not known, and no earlier start or shorter log than the one known.
     pub(crate) fn is_news(&self, node: u64, heard: &HeardOf) -> bool {
         self.0.get(&node).is_none_or(|known| {
             known.incarnation != heard.incarnation
                 || (known.starts, known.nonce) != (heard.starts, heard.nonce)
                     && known.starts <= heard.starts
+                || known.starts == heard.starts && known.had < heard.had
         })
     }
 }
@@ -79,13 +103,16 @@ mod tests {
 
     #[test]
     fn an_earlier_start_is_no_news() {
-        let known = HeardOf { incarnation: 7, starts: 3, nonce: 1 };
+        let known = HeardOf { incarnation: 7, starts: 3, nonce: 1, had: None };
         let heard = Heard(BTreeMap::from([(2, known)]));
         assert!(!heard.is_news(2, &known));
         assert!(!heard.is_news(2, &HeardOf { starts: 2, nonce: 2, ..known }));
         assert!(heard.is_news(2, &HeardOf { nonce: 2, ..known }));
         assert!(heard.is_news(2, &HeardOf { starts: 4, ..known }));
-        assert!(heard.is_news(2, &HeardOf { incarnation: 8, starts: 1, nonce: 2 }));
+        assert!(heard.is_news(2, &HeardOf { incarnation: 8, starts: 1, nonce: 2, had: None }));
         assert!(heard.is_news(3, &known));
+        let had = Some(Had { term: 1, last: (1, 5), nonce: 1 });
+        assert!(heard.is_news(2, &HeardOf { had, ..known }));
+        assert!(!heard.is_news(2, &HeardOf { had, starts: 2, ..known }));
     }
 }

@@ -1,6 +1,9 @@
-//! What the program that runs a node counts for its metrics.
+//! What the program that runs a node does for it: count dropped log lines, and start again.
 
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{env, io};
 
 static LOG_LINES_DROPPED: AtomicU64 = AtomicU64::new(0);
 
@@ -12,4 +15,16 @@ pub fn count_dropped_log_line() {
 /// How many log lines this process has dropped.
 pub fn log_lines_dropped() -> u64 {
     LOG_LINES_DROPPED.load(Ordering::Relaxed)
+}
+
+/// Replaces this process by a new start with the same arguments and the same pid. Returns only if that fails.
+pub fn restart() -> io::Error {
+    // The path gives the process its name. It does not exist if the program was replaced meanwhile.
+    let program = env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut args = env::args_os();
+    if let Some(name) = args.next() {
+        command.arg0(name);
+    }
+    command.args(args).exec()
 }

@@ -24,7 +24,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::admission::{AdmissionQueue, Limits, Place};
 use crate::leadership::{Epoch, Lead, Leader};
-use crate::quota::{Growth, NoRoom, Quota};
+use crate::quota::{Admitted, Demand, NoRoom, Quota};
 use crate::raft::machine::Applied;
 use crate::raft::types::{Batch, Raft};
 use crate::read::Reads;
@@ -54,7 +54,7 @@ pub(crate) enum NotProposed {
     NotLeader,
     Overloaded,
     Stopping,
-    /// It adds to the state, and there is no room.
+    /// The quota or a disk has no room for it.
     NoRoom(NoRoom),
 }
 
@@ -180,7 +180,7 @@ struct Open {
     requests: Vec<Request>,
     answers: Vec<oneshot::Sender<Attempt>>,
     keys: Vec<Vec<u8>>,
-    growth: Vec<Growth>,
+    admitted: Vec<Admitted>,
     bytes: usize,
 }
 
@@ -243,9 +243,9 @@ impl Worker {
             }
             Admission::Answer(_) if !pending.through_log => self.answer_behind_barrier(pending),
             Admission::Answer(_) | Admission::Propose => {
-                let growth = state.growth(&pending.request);
-                match self.quota.admit(growth, || self.applied.state().bytes()) {
-                    Ok(growth) => open.growth.push(growth),
+                let demand = Demand::of(&pending.request, &state);
+                match self.quota.admit(demand, || self.applied.state().bytes()) {
+                    Ok(admitted) => open.admitted.push(admitted),
                     Err(no_room) => {
                         let failed = not_proposed(NotProposed::NoRoom(no_room), &no_room);
                         return fail_all(vec![pending.answer], &failed);
@@ -301,7 +301,7 @@ impl Worker {
     }
 
     async fn propose(&self, open: Open, epoch: &Epoch, permit: OwnedSemaphorePermit) {
-        let Open { requests, answers, keys, growth, .. } = open;
+        let Open { requests, answers, keys, admitted, .. } = open;
         let number = self.counters.entries.fetch_add(1, Ordering::Relaxed) + 1;
         self.counters.requests.fetch_add(requests.len() as u64, Ordering::Relaxed);
         let entry = Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests };
@@ -324,7 +324,7 @@ impl Worker {
                 }
                 Err(fatal) => Err(Failed::Unknown(fatal.to_string())),
             };
-            drop((permit, growth));
+            drop((permit, admitted));
             forget(&on_their_way, keys);
             let replies = outcome.and_then(|result| {
                 result.map(|response| response.data.0).map_err(|error| failed(&error))

@@ -3,7 +3,7 @@
 //! The model: the leader asks here before it proposes a request that adds to the state. A refusal is
 //! the leader's alone and part of no entry, so that nodes with other settings apply the same.
 //! Whatever does not grow (see [`State::growth`](holdfast_machine::State::growth)) goes on: beyond
-//! the quota there is memory, and below the floor there is disk, which nothing else can use up.
+//! the quota there is memory, and below the floor there is disk, which `reserve` shares out.
 //!
 //! A disk can run out of inodes before it runs out of bytes. So as many are kept free as there would be files
 //! if the bytes that are kept free were used up by the smallest values that get a file of their own.
@@ -13,6 +13,9 @@
 //!   applied first.
 //! - What begins at one value ends only at another one, so that nothing flaps at a limit.
 
+mod demand;
+mod reserve;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -20,6 +23,8 @@ use holdfast_machine::grouped;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::store::StateStore;
+pub(crate) use demand::Demand;
+use reserve::Reserve;
 
 /// Once more than this part of what is left above the floor was admitted, or of the floor itself,
 /// disks are looked at: somebody else may have filled them meanwhile.
@@ -28,7 +33,7 @@ const LOOK_SHARE: u64 = 64;
 /// takes in a snapshot has another state for a while, with some ten files.
 const INODES_BESIDE: u64 = 64;
 
-/// Growth for which there is no room. It was not proposed.
+/// A request for which there is no room. It was not proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoRoom {
     #[error(
@@ -55,6 +60,7 @@ pub(crate) enum NoRoom {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) node: u64,
+    /// What will be free when the node has written the state that it has applied.
     pub(crate) free_bytes: u64,
     pub(crate) floor_bytes: u64,
     /// How many files can still be made; `u64::MAX` where the file system sets no limit.
@@ -65,6 +71,11 @@ pub(crate) struct Space {
 }
 
 impl Space {
+    /// The free bytes that overwrites must leave: the half of the reserve that is for deletes and leases.
+    pub(crate) fn overwrite_floor(self) -> u64 {
+        self.floor_bytes / 2
+    }
+
     /// What a disk that is low lacks: that of which the smaller part of its floor is left.
     pub(crate) fn no_room(self) -> NoRoom {
         let Space { node, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low: _ } = self;
@@ -82,8 +93,7 @@ pub(crate) struct Quota {
     quota_bytes: u64,
     floor_bytes: u64,
     floor_inodes: u64,
-    /// Growth that was admitted and is not known to be applied.
-    on_its_way: Arc<AtomicU64>,
+    sums: Arc<Sums>,
     disks: Mutex<Disks>,
     /// One permit: whoever looks at this node's disk has it.
     looking: Arc<Semaphore>,
@@ -100,18 +110,29 @@ struct Disks {
     admitted: u64,
     /// Why nothing may grow, while this node leads.
     no_room: Option<NoRoom>,
+    reserve: Reserve,
 }
 
-/// Growth on its way into the state, until it is dropped.
+#[derive(Debug, Default)]
+struct Sums {
+    /// Growth that was admitted and is not known to be applied.
+    on_its_way: AtomicU64,
+    /// The cost to the disk of all requests that were applied or given up.
+    finished: AtomicU64,
+}
+
+/// A request on its way into the state, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Growth {
-    bytes: u64,
-    on_its_way: Arc<AtomicU64>,
+pub(crate) struct Admitted {
+    growth: u64,
+    cost: u64,
+    sums: Arc<Sums>,
 }
 
-impl Drop for Growth {
+impl Drop for Admitted {
     fn drop(&mut self) {
-        self.on_its_way.fetch_sub(self.bytes, Ordering::AcqRel);
+        self.sums.on_its_way.fetch_sub(self.growth, Ordering::AcqRel);
+        self.sums.finished.fetch_add(self.cost, Ordering::AcqRel);
     }
 }
 
@@ -122,7 +143,7 @@ impl Quota {
             quota_bytes,
             floor_bytes,
             floor_inodes: if floor_bytes == 0 { 0 } else { files + INODES_BESIDE },
-            on_its_way: Arc::default(),
+            sums: Arc::default(),
             disks: Mutex::default(),
             looking: Arc::new(Semaphore::new(1)),
             look_soon: Notify::new(),
@@ -131,13 +152,28 @@ impl Quota {
         }
     }
 
-    /// Admits a request that adds so many bytes, or says why not; `state_bytes` tells how many the
-    /// newest applied state has.
+    /// Admits a request, or says why not; `state_bytes` tells how large the newest applied state is.
     pub(crate) fn admit(
+        &self,
+        demand: Demand,
+        state_bytes: impl FnOnce() -> u64,
+    ) -> Result<Admitted, NoRoom> {
+        let mut admitted = self.admit_growth(demand.growth, state_bytes)?;
+        let reserve = &mut self.lock().reserve;
+        admitted.cost = reserve.admit(demand).inspect_err(|_| {
+            self.refused_disk.fetch_add(1, Ordering::Relaxed);
+        })?;
+        if reserve.is_look_due() {
+            self.look_soon.notify_one();
+        }
+        Ok(admitted)
+    }
+
+    fn admit_growth(
         &self,
         growth: u64,
         state_bytes: impl FnOnce() -> u64,
-    ) -> Result<Growth, NoRoom> {
+    ) -> Result<Admitted, NoRoom> {
         if growth == 0 {
             return Ok(self.growth(0));
         }
@@ -147,7 +183,7 @@ impl Quota {
         }
         // In this order: what is applied between the two looks is counted twice, not never. One
         // task admits, so nothing is added meanwhile.
-        let on_its_way = self.on_its_way.load(Ordering::Acquire);
+        let on_its_way = self.sums.on_its_way.load(Ordering::Acquire);
         let actual = state_bytes().saturating_add(on_its_way);
         let allowed = self.quota_bytes;
         if actual.saturating_add(growth) > allowed {
@@ -157,9 +193,9 @@ impl Quota {
         Ok(self.growth(growth))
     }
 
-    fn growth(&self, bytes: u64) -> Growth {
-        self.on_its_way.fetch_add(bytes, Ordering::AcqRel);
-        Growth { bytes, on_its_way: Arc::clone(&self.on_its_way) }
+    fn growth(&self, growth: u64) -> Admitted {
+        self.sums.on_its_way.fetch_add(growth, Ordering::AcqRel);
+        Admitted { growth, cost: 0, sums: Arc::clone(&self.sums) }
     }
 
     /// Notes how much of this node's disk is free.
@@ -185,12 +221,21 @@ impl Quota {
         self.look_soon.notified().await;
     }
 
-    /// Decides for or against growth by the disks of the voters that answered, the own among them;
-    /// none: this node does not lead.
-    pub(crate) fn note_voters(&self, voters: Option<(&[Space], usize)>) {
-        let own = self.space().map_or(0, |own| own.node);
-        let no_room = voters.and_then(|(spaces, voters)| judge(own, spaces, voters));
-        self.lock().no_room = no_room;
+    /// The cost to the disk of all requests that were applied or given up, for [`Quota::note_voters`].
+    pub(crate) fn finished(&self) -> u64 {
+        self.sums.finished.load(Ordering::Acquire)
+    }
+
+    /// Decides what is admitted by the disks of the voters that answered, the own among them, and the number
+    /// of all voters; `None` if this node does not lead. `finished` was read before the disks were measured.
+    pub(crate) fn note_voters(&self, voters: Option<(&[Space], usize)>, finished: u64) {
+        let mut disks = self.lock();
+        let Some(own) = disks.own else { return };
+        disks.no_room = voters.and_then(|(spaces, voters)| judge(own.node, spaces, voters));
+        let (spaces, voters) = voters.unwrap_or_default();
+        // Disks that fill up together differ a little, and overwrites must not stop the fullest one.
+        let needed = if disks.no_room.is_some() { voters } else { voters / 2 + 1 };
+        disks.reserve.note(own, spaces, needed, finished);
     }
 
     /// This node's disk as it was last looked at.
@@ -202,7 +247,7 @@ impl Quota {
         self.quota_bytes
     }
 
-    /// How often growth was refused since the start: for the quota, and for a disk.
+    /// How many requests were refused since the start: for the quota, and for a disk.
     pub(crate) fn refused(&self) -> (u64, u64) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (count(&self.refused_quota), count(&self.refused_disk))
@@ -294,18 +339,18 @@ mod tests {
     #[test]
     fn at_the_quota_and_one_byte_beyond() {
         let quota = Quota::new(1000, 0);
-        let first = quota.admit(300, || 600).expect("below it");
-        let last = quota.admit(100, || 600).expect("at it");
-        let refused = quota.admit(1, || 600).expect_err("one byte beyond");
+        let first = quota.admit_growth(300, || 600).expect("below it");
+        let last = quota.admit_growth(100, || 600).expect("at it");
+        let refused = quota.admit_growth(1, || 600).expect_err("one byte beyond");
         assert_eq!(refused, NoRoom::Quota { actual: 1000, asked: 1, allowed: 1000 });
         assert!(refused.to_string().starts_with(
             "the state is 1,000 bytes, and this write adds up to 1; the quota is 1,000."
         ));
-        assert!(quota.admit(0, || 5000).is_ok(), "what does not grow goes on");
+        assert!(quota.admit_growth(0, || 5000).is_ok(), "what does not grow goes on");
         drop(last);
-        assert!(quota.admit(101, || 600).is_err(), "the first is still on its way");
+        assert!(quota.admit_growth(101, || 600).is_err(), "the first is still on its way");
         drop(first);
-        assert!(quota.admit(400, || 600).is_ok());
+        assert!(quota.admit_growth(400, || 600).is_ok());
         assert_eq!(quota.refused(), (2, 0));
     }
 
@@ -345,13 +390,29 @@ mod tests {
     fn growth_is_refused_for_a_disk_until_there_is_room() {
         let quota = Quota::new(1000, 800);
         let own = quota.note_bytes(5);
-        quota.note_voters(Some((&[own], 1)));
-        let refused = quota.admit(1, || 0).expect_err("its disk is low");
+        quota.note_voters(Some((&[own], 1)), 0);
+        let refused = quota.admit_growth(1, || 0).expect_err("its disk is low");
         assert_eq!(refused, NoRoom::Disk { node: 1, actual: 5, allowed: 800 });
-        assert!(quota.admit(0, || 0).is_ok(), "what does not grow goes on");
+        assert!(quota.admit_growth(0, || 0).is_ok(), "what does not grow goes on");
         let own = quota.note_bytes(900);
-        quota.note_voters(Some((&[own], 1)));
-        assert!(quota.admit(1, || 0).is_ok());
+        quota.note_voters(Some((&[own], 1)), 0);
+        assert!(quota.admit_growth(1, || 0).is_ok());
+        assert_eq!(quota.refused(), (0, 1));
+    }
+
+    // G9
+    #[test]
+    fn overwrites_spare_a_quorum_and_all_voters_once_growth_is_refused() {
+        let floor = 64 << 20;
+        let quota = Quota::new(u64::MAX, floor);
+        let admit = || quota.admit(Demand { growth: 0, bytes: 1, stores: true }, || 0);
+        for (own_free, is_admitted) in [(floor, true), (floor - 1, false)] {
+            let own = quota.note_bytes(own_free);
+            let full = Space { node: 3, free_bytes: 0, is_low: true, ..own };
+            quota.note_voters(Some((&[own, Space { node: 2, ..own }, full], 3)), quota.finished());
+            assert_eq!(admit().is_ok(), is_admitted);
+        }
+        assert!(quota.finished() > 0, "the admitted one was dropped");
         assert_eq!(quota.refused(), (0, 1));
     }
 
@@ -365,8 +426,8 @@ mod tests {
         assert!(!look(floor_inodes).is_low);
         let own = look(floor_inodes - 1);
         assert!(own.is_low);
-        quota.note_voters(Some((&[own], 1)));
-        let refused = quota.admit(1, || 0).expect_err("no file can be made");
+        quota.note_voters(Some((&[own], 1)), 0);
+        let refused = quota.admit_growth(1, || 0).expect_err("no file can be made");
         let (actual, allowed) = (floor_inodes - 1, floor_inodes);
         assert_eq!(refused, NoRoom::Inodes { node: 1, actual, allowed });
         assert!(
@@ -374,7 +435,7 @@ mod tests {
                 .to_string()
                 .starts_with("n1 has 1,063 free inodes on its disk, and its floor is 1,064;")
         );
-        assert!(quota.admit(0, || 0).is_ok(), "what does not grow goes on");
+        assert!(quota.admit_growth(0, || 0).is_ok(), "what does not grow goes on");
         assert!(look(floor_inodes + floor_inodes / 8 - 1).is_low);
         assert!(!look(floor_inodes + floor_inodes / 8).is_low);
         let both = quota.note_free(1, floor / 2, floor_inodes - 1);
@@ -389,17 +450,17 @@ mod tests {
         let is_due = || quota.look_is_due().now_or_never().is_some();
         let nearly_full = 1010 * LOOK_SHARE;
         quota.note_bytes(nearly_full);
-        assert!(quota.admit(10, || 0).is_ok());
+        assert!(quota.admit_growth(10, || 0).is_ok());
         assert!(!is_due());
-        assert!(quota.admit(1, || 0).is_ok());
+        assert!(quota.admit_growth(1, || 0).is_ok());
         assert!(is_due());
         quota.note_bytes(nearly_full);
-        assert!(quota.admit(0, || 0).is_ok() && quota.admit(10, || 0).is_ok());
+        assert!(quota.admit_growth(0, || 0).is_ok() && quota.admit_growth(10, || 0).is_ok());
         assert!(!is_due(), "it was looked at meanwhile");
         quota.note_bytes(u64::MAX);
-        assert!(quota.admit(1000, || 0).is_ok());
+        assert!(quota.admit_growth(1000, || 0).is_ok());
         assert!(!is_due());
-        assert!(quota.admit(1, || 0).is_ok());
+        assert!(quota.admit_growth(1, || 0).is_ok());
         assert!(is_due(), "much is left, or was when somebody looked");
     }
 

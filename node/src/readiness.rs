@@ -49,6 +49,9 @@ pub(crate) enum NotReady {
     CatchingUp { applied: u64, committed: u64 },
     #[error("this node hears the leader, n{leader}, but cannot reach it: {cause}")]
     Unreachable { leader: u64, cause: String },
+    /// `holdfast status` knows the first word.
+    #[error("moved: {0}")]
+    Moved(String),
     #[error("{0}")]
     WritesRefused(String),
     #[error("this node is stopping: {0}")]
@@ -69,6 +72,10 @@ impl Node {
         let in_touch = self.is_in_touch(Duration::from_millis(limit_ms));
         let term = lead.term;
         let slow = self.alarms.text(alarm::DISK_SLOW);
+        let is_led = in_touch && !matches!(lead.leader, Leader::None);
+        if !is_led && let Some(waits) = self.peers.roster().forks.waits() {
+            return Err(NotReady::Moved(waits));
+        }
         match lead.leader {
             Leader::None => Err(NotReady::NoLeader { term }),
             Leader::Me(_) if !in_touch => Err(NotReady::NoQuorum { limit_ms }),
@@ -79,6 +86,17 @@ impl Node {
                 slow => self.follows(&lead, leader).map(|()| Ready { leader, term, slow }),
             },
         }
+    }
+
+    /// The leader that this node hears, or this node if it leads a quorum.
+    pub(crate) fn live_leader(&self) -> Option<u64> {
+        let leader = self.lead.borrow().leader.clone();
+        let id = match leader {
+            Leader::None => return None,
+            Leader::Me(_) => self.peers.own().node_id,
+            Leader::Other(id) => id,
+        };
+        self.is_in_touch(Duration::from_millis(self.silence_max_ms(&leader))).then_some(id)
     }
 
     fn silence_max_ms(&self, leader: &Leader) -> u64 {

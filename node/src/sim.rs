@@ -23,8 +23,8 @@ mod world;
 /// In the place of `crate::store`.
 pub(crate) mod store {
     pub(crate) use super::disk::{
-        AllRows, Building, DataDir, DirError, HeardOf, LogStart, LogStore, Pin, Pins, Row,
-        RowChange, StateStore, StoreError, sync,
+        Building, DataDir, DirError, HeardOf, LogStart, LogStore, Pin, Pins, Row, RowChange,
+        StateStore, StoreError, sync,
     };
 }
 

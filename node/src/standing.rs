@@ -7,9 +7,13 @@
 //!   forgotten what nobody who is there has heard. It neither votes nor stores anything until a leader
 //!   was confirmed by a quorum without its help, and does not vote before it has everything that was
 //!   committed by then. Whatever it may have promised before is settled by that: a quorum without this
-//!   node has a member in common with each quorum that it was part of.
+//!   node has a member in common with each quorum that it was part of;
+//! - if too many voters are in doubt for that, they continue as a new cluster (`fork`).
 //!
 //! What is left out: a disk that was put back in place while those who heard from the node are away.
+
+#[cfg(not(feature = "sim"))]
+pub(crate) mod fork;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +22,10 @@ use holdfast_proto::peer;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::node::Node;
+use crate::raft::convert;
 use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::network::Peers;
-use crate::raft::roster::Trust;
+use crate::raft::roster::{Roster, Start, Trust};
 use crate::runtime;
 
 /// How long a near node may take to say what it has heard. At a start no distance is known yet, so a node that
@@ -30,10 +35,10 @@ const ANSWER_MAX: Duration = Duration::from_millis(300);
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 /// Pause between two rounds of asking who leads.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// After how many rounds it is said what is waited for: two seconds at least.
-const ROUNDS_UNTIL_TOLD: u32 = 20;
+/// How often it is written down how far the logs of the others went, if that has changed. Each time costs two syncs.
+const REMEMBER_EVERY: Duration = Duration::from_secs(2);
 
-/// Why a node may never take part again.
+/// Why a node may not take part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unfit {
     /// It lacks something that it had promised to keep.
@@ -42,6 +47,8 @@ pub(crate) enum Unfit {
     Removed,
     /// This other cluster was recovered from its own.
     Replaced(String),
+    /// It runs on a copy, and the original answers at this endpoint.
+    Copy(String),
 }
 
 /// Says so if the members are recorded at one address. Releases before level 2 took every answer from
@@ -64,20 +71,29 @@ pub(crate) fn warn_of_shared_address(peers: &Peers) {
 
 /// Asks all other members that can be reached, wherever any of them was: two may have traded places.
 pub(crate) async fn ask(peers: &Peers) -> Result<(), Unfit> {
-    let deadline = |id| peers.roster().distances.deadline(id, ANSWER_MAX, DIAL_TRIPS);
-    let places = peers.roster().places();
-    let asked = places.iter().map(|(endpoint, id)| peers.greet(*id, endpoint, deadline(*id)));
-    let answers = futures::future::join_all(asked).await;
-    for ((endpoint, id), answer) in places.iter().zip(answers) {
-        let Ok(answer) = answer else { continue };
-        judge(peers, &answer)?;
-        peers.roster().meet(*id, endpoint, &answer);
+    for (endpoint, answer) in greet_all(peers).await {
+        judge(peers, &endpoint, &answer)?;
     }
     Ok(())
 }
 
+/// Who answers at each endpoint where a member may be.
+async fn greet_all(peers: &Peers) -> Vec<(String, peer::HelloResponse)> {
+    let deadline = |id| peers.roster().distances.deadline(id, ANSWER_MAX, DIAL_TRIPS);
+    let places = peers.roster().places();
+    let asked = places.iter().map(|(endpoint, id)| peers.greet(*id, endpoint, deadline(*id)));
+    let answers = futures::future::join_all(asked).await;
+    let mut found = Vec::new();
+    for ((endpoint, id), answer) in places.into_iter().zip(answers) {
+        let Ok(answer) = answer else { continue };
+        peers.roster().meet(id, &endpoint, &answer);
+        found.push((endpoint, answer));
+    }
+    found
+}
+
 /// What an answer means for this node.
-pub(crate) fn judge(peers: &Peers, answer: &peer::HelloResponse) -> Result<(), Unfit> {
+fn judge(peers: &Peers, endpoint: &str, answer: &peer::HelloResponse) -> Result<(), Unfit> {
     if holdfast_proto::succeeds(&answer.cluster_id, &peers.own().cluster_id) {
         return Err(Unfit::Replaced(answer.cluster_id.clone()));
     }
@@ -87,9 +103,58 @@ pub(crate) fn judge(peers: &Peers, answer: &peer::HelloResponse) -> Result<(), U
     if answer.removed {
         return Err(Unfit::Removed);
     }
-    match peers.roster().own_loss(answer.heard.as_ref()) {
-        Some(lost) => Err(Unfit::Forgot(lost)),
-        None => Ok(()),
+    let (own, roster) = (peers.own(), peers.roster());
+    let is_twin = answer.incarnation == own.incarnation && answer.nonce != own.nonce;
+    if is_twin && roster.trust() == Trust::None && !is_waiting_copy(answer) {
+        return Err(Unfit::Copy(endpoint.to_owned()));
+    }
+    roster.loss_in_answer(answer).map_or(Ok(()), |lost| Err(Unfit::Forgot(lost)))
+}
+
+/// Whether a caller must give way to the process that has answered as the same member. An original does not give way
+/// to a copy that nobody has vouched for.
+pub(crate) fn are_rivals(caller: Start, answer: &peer::HelloResponse) -> bool {
+    answer.nonce != caller.nonce && (caller.starts == 0 || !is_waiting_copy(answer))
+}
+
+fn is_waiting_copy(answer: &peer::HelloResponse) -> bool {
+    answer.began_at.is_none() && answer.standing.as_ref().is_some_and(|standing| standing.in_doubt)
+}
+
+/// What this node tells others of its standing.
+pub(crate) fn describe(node: &Node) -> peer::Standing {
+    let roster = node.peers.roster();
+    let (term, membership) = {
+        let metrics = node.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.vote.leader_id.term, Arc::clone(&metrics.membership_config))
+    };
+    let last = node.raft.data_metrics().borrow_watched().last_log.map(convert::log_id_to_wire);
+    let voters = membership.membership().get_joint_config().iter();
+    let voters = voters.filter(|_| roster.trust() != Trust::Votes);
+    peer::Standing {
+        in_doubt: roster.is_in_doubt(),
+        ticket: roster.own().ticket,
+        leader_id: node.live_leader().unwrap_or(0),
+        progress: Some(peer::Progress { term, last }),
+        voters: voters
+            .map(|ids| peer::Voters { node_ids: ids.iter().copied().collect() })
+            .collect(),
+    }
+}
+
+/// Writes down now and then how far the logs of the other members went. Runs for the node's life.
+pub(crate) async fn remember(roster: Arc<Roster>) {
+    let mut has_failed = false;
+    loop {
+        runtime::sleep(REMEMBER_EVERY).await;
+        let roster = Arc::clone(&roster);
+        let saved = runtime::blocking(move || roster.save_logs()).await;
+        if !std::mem::replace(&mut has_failed, saved.is_err())
+            && let Err(error) = saved
+        {
+            tracing::warn!("cannot write HEARD: {error}");
+        }
     }
 }
 
@@ -106,20 +171,32 @@ pub(crate) async fn greet(peers: &Peers, id: u64) -> Option<peer::HelloResponse>
     })
 }
 
-/// Brings a node in doubt back to where it may vote. Runs until then.
-pub(crate) async fn settle(node: Arc<Node>) {
+/// Brings a node to where it votes and stands for election. Runs until then.
+pub(crate) async fn settle(node: Arc<Node>, first_term: u64) {
     let roster = node.peers.roster();
-    let mut rounds = 0;
-    let committed = loop {
-        if let Some(committed) = confirmed(&node).await {
-            break committed;
+    match roster.trust() {
+        Trust::None | Trust::Follows => resolve_doubt(&node).await,
+        Trust::Votes => {
+            let mut applied = node.applied.watch();
+            let term = || node.applied.state().header().applied.map_or(0, |at| at.term);
+            while term() < first_term {
+                // An error means that the node stops.
+                if applied.changed().await.is_err() {
+                    return;
+                }
+            }
+            roster.set_trust(Trust::Full);
+            node.raft.runtime_config().elect(roster.is_trusted());
         }
-        rounds += 1;
-        if rounds == ROUNDS_UNTIL_TOLD {
-            tracing::warn!(
-                "this node runs on a moved directory and does not vote until a majority of the \
-                 others has a leader; start the other nodes"
-            );
+        Trust::Full => {}
+    }
+}
+
+async fn resolve_doubt(node: &Node) {
+    let roster = node.peers.roster();
+    let committed = loop {
+        if let Some(committed) = confirmed(node).await {
+            break committed;
         }
         runtime::sleep(ASK_EVERY).await;
     };
@@ -127,6 +204,14 @@ pub(crate) async fn settle(node: Arc<Node>) {
     let membership = Arc::clone(&node.raft.server_metrics().borrow_watched().membership_config);
     roster.set_members(membership.nodes());
     roster.set_trust(Trust::Follows);
+    let is_alone = node.raft.voter_ids().eq([roster.own().node_id]);
+    // No leader can tell the only voter that it is an old copy, but its learners can.
+    if is_alone
+        && roster.members().len() > 1
+        && let Err(Unfit::Forgot(lost)) = ask(&node.peers).await
+    {
+        return node.has_forgotten(lost);
+    }
     let mut applied = node.applied.watch();
     // An error means that the node stops.
     if applied.wait_for(|applied| *applied >= committed).await.is_err() {
@@ -134,6 +219,12 @@ pub(crate) async fn settle(node: Arc<Node>) {
     }
     roster.set_trust(Trust::Full);
     node.raft.runtime_config().elect(roster.is_trusted());
+    if is_alone {
+        tracing::warn!(
+            "the only voter cannot tell whether its directory is an old copy, which would give out ids \
+             and fences again; for such a copy, use holdfast recover"
+        );
+    }
     let dir = node.dir.clone();
     match runtime::blocking(move || dir.check_place(true)).await {
         Ok(()) => tracing::info!("the moved directory is complete; this node votes again"),

@@ -4,61 +4,74 @@
 //! many entries are kept, or bytes, whichever is less, for nodes that were away for a moment. What
 //! a node needs that is taking in a snapshot is kept longer; see [`Transfers`].
 //!
+//! The bytes are those of the log's files, so they count across restarts. Their limit falls as the disk fills up.
+//! A leader then still keeps what its followers need, because a snapshot would take more of their disks.
+//!
 //! openraft's own purging counts entries alone and knows no such holds, so it is switched off. Nor is the
 //! snapshot that it knows of always on disk: a node that starts has applied the log again before it asks
 //! for one.
 //!
 //! Invariant: nothing is purged that is not in the durable state.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 
-use crate::raft::transfers::Transfers;
+use crate::quota::{Quota, Space};
+use crate::raft::transfers::{SILENCE_MAX, Transfers};
 use crate::raft::types::{LogId, Raft};
 use crate::runtime;
 use crate::store::{LogStore, StateStore};
 
 /// How often the log is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often it is checked on a low disk, where it grows into the reserve meanwhile.
+const LOOK_EVERY_LOW: Duration = Duration::from_millis(100);
 /// How large the log behind the newest snapshot may become before another one is taken, and how
 /// much of it is kept behind a snapshot.
 const LOG_BYTES_MAX: u64 = 128 << 20;
-/// How finely bytes are told apart.
-const MARK_BYTES: u64 = 1 << 20;
+/// The same on a low disk: both parts together fill one file of the log.
+const LOG_BYTES_MIN: u64 = 4 << 20;
 
 /// Runs for the node's life.
-pub(crate) async fn run(
+pub(crate) async fn watch(
     raft: Raft,
     log: LogStore,
     state: StateStore,
     transfers: Transfers,
+    quota: Arc<Quota>,
     keep_entries: u64,
 ) {
     let metrics = raft.metrics();
-    let mut trim = Trim::new(keep_entries);
+    let trim = Trim { keep_entries, bytes_in: |range| log.bytes_in(range) };
     let mut asked = 0;
     loop {
-        runtime::sleep(LOOK_EVERY).await;
+        let is_low = quota.space().is_some_and(|disk| disk.is_low);
+        runtime::sleep(if is_low { LOOK_EVERY_LOW } else { LOOK_EVERY }).await;
         let metrics = metrics.borrow_watched().clone();
         let index = |id: Option<LogId>| id.map(|id| id.index);
-        let Some(last) = metrics.last_log_index else { continue };
-        trim.note(last, log.appended_bytes());
         let snapshot = index(metrics.snapshot);
-        if trim.is_snapshot_due(snapshot) && raft.trigger().snapshot().await.is_err() {
+        let bytes_max = quota.space().map_or(LOG_BYTES_MAX, |disk| trim.bytes_max(disk));
+        if trim.is_snapshot_due(snapshot, bytes_max) && raft.trigger().snapshot().await.is_err() {
             return;
         }
-        let durable = durable(snapshot, state.synced_index());
-        let Some(purgeable) = durable.and_then(|durable| trim.purgeable(durable)) else {
-            continue;
-        };
+        let Some(durable) = durable(snapshot, state.synced_index()) else { continue };
+        let matched: Option<BTreeMap<u64, Option<u64>>> = (metrics.replication)
+            .map(|matched| matched.into_iter().map(|(node, id)| (node, index(id))).collect());
+        // The least that a follower has which answers, or may be restarting.
+        let mut slowest = u64::MAX;
         for (node, answered) in metrics.heartbeat.into_iter().flatten() {
-            transfers.note_silence(node, answered.map_or(Duration::ZERO, |at| at.elapsed()));
+            let silence = answered.map_or(Duration::ZERO, |at| at.elapsed());
+            transfers.note_silence(node, silence);
+            let has = matched.as_ref().and_then(|matched| *matched.get(&node)?);
+            slowest = slowest.min(has.filter(|_| silence <= SILENCE_MAX).unwrap_or(u64::MAX));
         }
-        let hold = if let Some(matched) = metrics.replication {
-            let matched = matched.into_iter().map(|(node, id)| (node, index(id))).collect();
+        let Some(purgeable) = trim.purgeable(durable, bytes_max, slowest) else { continue };
+        let hold = if let Some(matched) = matched {
             transfers.hold(runtime::now(), &matched, purgeable)
         } else {
             // It does not lead.
@@ -83,57 +96,46 @@ fn durable(snapshot: Option<u64>, synced: u64) -> Option<u64> {
     snapshot.filter(|_| synced > 0).map(|snapshot| snapshot.min(synced))
 }
 
-/// Knows how many bytes the log has had up to which index, roughly.
-struct Trim {
+/// The limits of one log.
+struct Trim<F> {
     keep_entries: u64,
-    /// Indexes, and how many bytes had been appended when the log ended there; in order.
-    marks: VecDeque<(u64, u64)>,
-    appended: u64,
+    /// How many bytes the entries of a range take.
+    bytes_in: F,
 }
 
-impl Trim {
-    fn new(keep_entries: u64) -> Trim {
-        Trim { keep_entries, marks: VecDeque::new(), appended: 0 }
-    }
-
-    /// Notes where the log ends, and how many bytes were appended to it since the start.
-    fn note(&mut self, last: u64, appended: u64) {
-        self.appended = appended;
-        // What another leader has cut off is no part of the log.
-        while self.marks.back().is_some_and(|(marked, _)| *marked > last) {
-            self.marks.pop_back();
-        }
-        let since = self.marks.back().map(|(_, bytes)| appended - bytes);
-        if since.is_none_or(|since| since >= MARK_BYTES) {
-            self.marks.push_back((last, appended));
-        }
+impl<F: Fn(Range<u64>) -> u64> Trim<F> {
+    /// The limit on this disk. The two parts of the log take at most half of the space above the floor, so the
+    /// log has shrunk before the disk is low.
+    fn bytes_max(&self, disk: Space) -> u64 {
+        let without_log = disk.free_bytes.saturating_add((self.bytes_in)(0..u64::MAX));
+        (without_log.saturating_sub(disk.floor_bytes) / 4).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
     }
 
     /// Whether the log has become long since this snapshot.
-    fn is_snapshot_due(&self, snapshot: Option<u64>) -> bool {
-        let at = snapshot.map_or(0, |snapshot| self.bytes_at(snapshot));
-        self.appended - at >= LOG_BYTES_MAX
+    fn is_snapshot_due(&self, snapshot: Option<u64>, bytes_max: u64) -> bool {
+        (self.bytes_in)(snapshot.map_or(0, |snapshot| snapshot + 1)..u64::MAX) >= bytes_max
     }
 
-    /// The index up to which nothing is kept behind a snapshot; none if all is.
-    fn purgeable(&mut self, snapshot: u64) -> Option<u64> {
+    /// The index up to which nothing is kept behind a snapshot; `None` if all is. A limit below the usual one
+    /// removes no entries after `slowest`.
+    fn purgeable(&self, snapshot: u64, bytes_max: u64, slowest: u64) -> Option<u64> {
         let beyond_entries = snapshot.checked_sub(self.keep_entries);
-        let at = self.bytes_at(snapshot);
-        let is_beyond = |(_, bytes): &&(u64, u64)| at - bytes.min(&at) >= LOG_BYTES_MAX;
-        let beyond_bytes = self.marks.iter().take_while(is_beyond).last().map(|(index, _)| *index);
-        let upto = beyond_entries.max(beyond_bytes).map(|upto| upto.min(snapshot));
-        // One mark below what is kept says how many bytes had been appended there.
-        let forget = |marks: &VecDeque<(u64, u64)>| marks.get(1).is_some_and(|m| Some(m.0) < upto);
-        while forget(&self.marks) {
-            self.marks.pop_front();
-        }
-        upto
+        let for_room = self.beyond(snapshot, bytes_max).map(|upto| upto.min(slowest));
+        beyond_entries.max(self.beyond(snapshot, LOG_BYTES_MAX)).max(for_room)
     }
 
-    /// How many bytes had been appended at an index, at most.
-    fn bytes_at(&self, index: u64) -> u64 {
-        let below = self.marks.iter().take_while(|(marked, _)| *marked <= index);
-        below.last().or(self.marks.front()).map_or(0, |(_, bytes)| *bytes)
+    /// The last entry that must go so that at most `bytes_max` are left up to the snapshot.
+    fn beyond(&self, snapshot: u64, bytes_max: u64) -> Option<u64> {
+        let is_too_much = |first| (self.bytes_in)(first..snapshot + 1) > bytes_max;
+        if !is_too_much(0) {
+            return None;
+        }
+        let (mut goes, mut stays) = (0, snapshot + 1);
+        while stays - goes > 1 {
+            let middle = goes.midpoint(stays);
+            if is_too_much(middle) { goes = middle } else { stays = middle }
+        }
+        Some(goes)
     }
 }
 
@@ -141,38 +143,55 @@ impl Trim {
 mod tests {
     use super::*;
 
-    /// A log of entries of this size each, looked at now and then.
-    fn log(entries: u64, entry_bytes: u64, keep_entries: u64) -> Trim {
-        let mut trim = Trim::new(keep_entries);
-        for last in (0..=entries).step_by(10) {
-            trim.note(last, last * entry_bytes);
-        }
-        trim
+    const MIB: u64 = 1 << 20;
+
+    /// A log of so many entries of one size, of which 10,000 are to be kept.
+    fn log(entries: u64, entry_bytes: u64) -> Trim<impl Fn(Range<u64>) -> u64> {
+        let bytes_in = move |range: Range<u64>| {
+            range.end.min(entries).saturating_sub(range.start) * entry_bytes
+        };
+        Trim { keep_entries: 10_000, bytes_in }
     }
 
     // G9
     #[test]
     fn small_entries_are_kept_by_number() {
-        let mut trim = log(100_000, 100, 10_000);
-        assert!(!trim.is_snapshot_due(None));
-        assert_eq!(trim.purgeable(50_000), Some(40_000));
-        assert_eq!(trim.purgeable(10_000), Some(0));
-        assert_eq!(trim.purgeable(9_999), None);
+        let trim = log(100_000, 100);
+        assert!(!trim.is_snapshot_due(None, LOG_BYTES_MAX));
+        for (snapshot, upto) in [(50_000, Some(40_000)), (10_000, Some(0)), (9_999, None)] {
+            assert_eq!(trim.purgeable(snapshot, LOG_BYTES_MAX, 0), upto);
+        }
     }
 
     // G9
     #[test]
     fn large_entries_are_kept_by_bytes() {
-        let entry_bytes = 1 << 20;
-        let most = LOG_BYTES_MAX / entry_bytes;
-        let mut trim = log(10 * most, entry_bytes, 10_000);
-        assert!(trim.is_snapshot_due(Some(9 * most)));
-        assert!(!trim.is_snapshot_due(Some(10 * most - 10)));
-        let upto = trim.purgeable(9 * most).expect("more than is kept");
-        assert!((8 * most - 10..=8 * most).contains(&upto), "{upto}");
-        assert!(trim.marks[0].0 <= upto && trim.marks[1].0 >= upto, "the others are forgotten");
-        assert_eq!(trim.purgeable(9 * most), Some(upto), "which changes no answer");
-        assert!(trim.is_snapshot_due(Some(9 * most)));
+        let trim = log(1000, MIB);
+        assert!(trim.is_snapshot_due(Some(999 - 128), LOG_BYTES_MAX));
+        assert!(!trim.is_snapshot_due(Some(1000 - 128), LOG_BYTES_MAX));
+        for (snapshot, upto) in [(900, Some(900 - 128)), (128, Some(0)), (127, None)] {
+            assert_eq!(trim.purgeable(snapshot, LOG_BYTES_MAX, 0), upto);
+        }
+    }
+
+    // G9
+    #[test]
+    fn the_limit_falls_as_the_disk_fills_up() {
+        let (floor_bytes, free_inodes, floor_inodes) = (256 * MIB, u64::MAX, 0);
+        for (free, bytes_max) in [(u64::MAX / MIB, 128), (668, 128), (256, 25), (172, 4), (0, 4)] {
+            let (free_bytes, is_low) = (free * MIB, free < 256);
+            let disk =
+                Space { node: 1, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low };
+            assert_eq!(log(100, MIB).bytes_max(disk), bytes_max * MIB, "{free} MiB are free");
+        }
+    }
+
+    // G9 N3
+    #[test]
+    fn on_a_low_disk_the_log_is_kept_for_followers_up_to_the_usual_limit() {
+        for (slowest, upto) in [(u64::MAX, 900 - 4), (850, 850), (10, 900 - 128)] {
+            assert_eq!(log(1000, MIB).purgeable(900, LOG_BYTES_MIN, slowest), Some(upto));
+        }
     }
 
     // A node that had been started with much to apply again purged it all, and could not be started once
@@ -183,23 +202,5 @@ mod tests {
         assert_eq!(durable(Some(800), 900), Some(800));
         assert_eq!(durable(Some(900), 800), Some(800));
         assert_eq!(durable(Some(900), 0), None);
-    }
-
-    #[test]
-    fn marks_end_where_the_log_was_cut_off() {
-        let mut trim = log(1_000, MARK_BYTES, 10_000);
-        trim.note(500, 1_001 * MARK_BYTES);
-        assert!(trim.marks.iter().is_sorted(), "{:?}", trim.marks);
-        assert_eq!(trim.bytes_at(500), 1_001 * MARK_BYTES);
-    }
-
-    #[test]
-    fn a_log_that_was_there_before_the_start_counts_from_the_start() {
-        let mut trim = Trim::new(1_000);
-        trim.note(70_000, 0);
-        assert!(!trim.is_snapshot_due(Some(60_000)));
-        assert_eq!(trim.purgeable(60_000), Some(59_000));
-        trim.note(70_010, LOG_BYTES_MAX);
-        assert!(trim.is_snapshot_due(Some(60_000)));
     }
 }

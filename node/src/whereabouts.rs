@@ -37,6 +37,9 @@ pub(crate) async fn news(node: &Node, client: &str, peer: &str) -> Result<News, 
         if let Some(successor) = node.peers.roster().successor.get() {
             return Err(Unfit::Replaced(successor.clone()));
         }
+        if let Some(lost) = node.dir.forgot() {
+            return Err(Unfit::Forgot(lost));
+        }
         let has_leader = !matches!(node.lead.borrow().leader, Leader::None);
         if !has_leader {
             standing::ask(&node.peers).await?;

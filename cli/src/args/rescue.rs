@@ -29,6 +29,9 @@ pub(crate) struct BackupArgs {
     /// Read the directory of a stopped node
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    /// With --data-dir: leave out the data that is damaged, and list it
+    #[arg(long, requires = "data_dir")]
+    pub(crate) salvage: bool,
 }
 
 /// `holdfast restore`.
@@ -62,6 +65,9 @@ pub(crate) struct RecoverArgs {
     /// Replace a cluster that was already recovered from these directories, and lose its writes
     #[arg(long)]
     pub(crate) again: bool,
+    /// Leave out the data that is damaged, and list it
+    #[arg(long)]
+    pub(crate) salvage: bool,
     /// Which clock is right.
     #[command(flatten)]
     pub(crate) clock: ClockArgs,

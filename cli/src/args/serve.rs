@@ -58,7 +58,8 @@ pub(crate) struct ServeArgs {
     /// Add an admin and write admin.credential in the data directory, if all admins' files are lost
     #[arg(long)]
     pub(crate) new_admin: bool,
-    /// Confirm that the data directory was moved here and its old place is gone
+    /// Confirm that the data directory was copied here on purpose. If the unmoved voters are no majority, the
+    /// nodes wait for all voters and continue as a new cluster, without leases
     #[arg(long)]
     pub(crate) moved: bool,
     /// Heartbeat interval of the leader, in milliseconds [default: 50]

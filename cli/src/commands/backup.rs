@@ -9,8 +9,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use holdfast_client::Error;
 use holdfast_node::backup::{Head, MAGIC};
-use holdfast_node::rescue::{self, Survivor};
+use holdfast_node::rescue::{self, Losses, Salvage, Survivor};
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::sync::watch;
@@ -21,6 +22,7 @@ use crate::codes::{Code, Exit};
 use crate::connect::Connection;
 use crate::errors::{Failure, Outcome};
 use crate::output::Output;
+use crate::probe::{NODE_WITHIN, Probe};
 use crate::progress::Progress;
 use crate::scratch::Scratch;
 use crate::units::human;
@@ -35,7 +37,10 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
     let (dir, named) = destination(args)?;
     let scratch = Scratch::in_dir(dir)?;
     let unnamed = scratch.path().join("backup");
-    let connection = write(args, &unnamed, output).await?;
+    let (connection, losses) = match &args.data_dir {
+        Some(data_dir) => (None, of_directory(args, data_dir, &unnamed, output).await?),
+        None => (Some(of_cluster(args, &unnamed, output).await?), Losses::default()),
+    };
     let head = if args.verify {
         restore::verify(&unnamed, &scratch, output).await?
     } else {
@@ -56,7 +61,8 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
     let deleted = args.keep.map_or(Ok(Vec::new()), |keep| prune(dir, &head, &path, keep));
     let deleted = deleted.map_err(|error| Failure::file("delete old backups in", dir, &error))?;
     let mut text = format!(
-        "Backed up revision {} to {} ({}{}) in {}.",
+        "{}Backed up revision {} to {} ({}{}) in {}.",
+        restore::losses_text(&losses),
         head.revision,
         path.display(),
         indicatif::BinaryBytes(bytes),
@@ -68,6 +74,7 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
         let mut json = restore::head_json("holdfast.backup/v1", &head);
         json["file"] = json!(path.to_string_lossy());
         json["bytes"] = json!(bytes.to_string());
+        json["lost"] = restore::losses_json(&losses);
         json["verified"] = json!(args.verify);
         json["deleted"] = deleted.iter().map(|old| old.to_string_lossy()).collect();
         json
@@ -103,43 +110,88 @@ fn destination(args: &BackupArgs) -> Outcome<(&Path, Option<&Path>)> {
     Ok((dir.unwrap_or(Path::new(".")), Some(to)))
 }
 
-/// Writes and syncs the file. Returns the connection, if the backup is of a running cluster.
-async fn write(args: &BackupArgs, path: &Path, output: Output) -> Outcome<Option<Connection>> {
+/// Writes and syncs the backup of a stopped node. Returns what was left out.
+async fn of_directory(
+    args: &BackupArgs,
+    data_dir: &Path,
+    path: &Path,
+    output: Output,
+) -> Outcome<Losses> {
     let failed = |error: io::Error| Failure::file("write", &args.to, &error);
-    let (done, how_far) = watch::channel((0, 0));
-    let mut sink = Sink::create(path, done).map_err(failed)?;
-    let progress = || Progress::bytes(output, "backing up", move || *how_far.borrow());
-    if let Some(data_dir) = &args.data_dir {
-        let data_dir = crate::home::data_dir(data_dir)?;
-        let copy = path.with_file_name("copy");
-        let read = move || Survivor::read(&data_dir, || Ok(copy));
-        let survivor = blocking(output, "reading the directory", read).await?;
-        let _progress = progress();
-        let writing = tokio::task::spawn_blocking(move || {
-            survivor.backup(|data, done, total| sink.append(data, done, total))?;
-            sink.file.sync_all()
-        });
-        return match writing.await.map_err(|error| Failure::bug(error.to_string()))? {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(Failure::new(Code::StoreDamaged, "a stored object is damaged")
-                    .cause(error.to_string())
-                    .help("take the backup from another node"))
-            }
-            written => written.map(|()| None).map_err(failed),
-        };
+    let (mut sink, _progress) = Sink::create(path, output).map_err(failed)?;
+    let (data_dir, copy) = (crate::home::data_dir(data_dir)?, path.with_file_name("copy"));
+    let salvage = Salvage::new(args.salvage);
+    let write = move |mut survivor: Survivor| {
+        let losses = survivor.salvage(salvage)?;
+        let written = survivor.backup(|data, done, total| sink.append(data, done, total));
+        Ok(written.and_then(|()| sink.file.sync_all()).map(|()| losses))
+    };
+    let read = tokio::task::spawn_blocking(move || Survivor::read(&data_dir, || Ok(copy), write));
+    let read = read.await.map_err(|error| Failure::bug(error.to_string()))?;
+    match read.map_err(|error| crate::serve::failure(&error))? {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(Failure::new(Code::StoreDamaged, "a stored object was damaged during the backup")
+                .cause(error.to_string())
+                .help("check the disk, and take the backup again"))
+        }
+        written => written.map_err(failed),
     }
-    let connection = Connection::open(&args.call, output).await?.reading(args.local);
-    let _progress = progress();
+}
+
+/// Writes and syncs the backup of a running cluster. If a node breaks off, it begins again at another one.
+async fn of_cluster(args: &BackupArgs, path: &Path, output: Output) -> Outcome<Connection> {
+    let first = Connection::open(&args.call, output).await?.reading(args.local);
+    let (mut connection, mut tried) = (first.clone(), Vec::new());
+    loop {
+        let Err(error) = download(args, &connection, path, output).await? else { return Ok(first) };
+        let node = error.header().map(|header| (header.node_id, &header.cluster_id));
+        let other = match node.filter(|(node, _)| !tried.contains(node)) {
+            Some((node, cluster_id)) => {
+                tried.push(node);
+                other_node(args, cluster_id, &tried).await?
+            }
+            None => None,
+        };
+        let Some(endpoint) = other else { return connection.ok(Err(error)).await };
+        output.note(&format!("beginning again at {endpoint}: {error}"));
+        fs::remove_file(path).map_err(|error| Failure::file("write", &args.to, &error))?;
+        connection = Connection::to(vec![endpoint], "", args.call.timeout()).reading(args.local);
+    }
+}
+
+/// The inner error is that of a stream that has begun.
+async fn download(
+    args: &BackupArgs,
+    connection: &Connection,
+    path: &Path,
+    output: Output,
+) -> Outcome<Result<(), Error>> {
+    let failed = |error: io::Error| Failure::file("write", &args.to, &error);
+    let (mut sink, _progress) = Sink::create(path, output).map_err(failed)?;
     let mut backup = connection.ok(connection.client.backups().take().await).await?;
-    while let Some(part) = connection.ok(backup.next().await).await? {
+    loop {
+        let part = match backup.next().await {
+            Ok(Some(part)) => part,
+            Ok(None) => return sink.file.sync_all().map(Ok).map_err(failed),
+            Err(error) => return Ok(Err(error)),
+        };
         // On another thread: this one has to answer the node's pings while a slow disk syncs.
         let appending = tokio::task::spawn_blocking(move || {
             sink.append(&part.data, part.done_bytes, part.total_bytes).map(|()| sink)
         });
         sink = appending.await.map_err(|error| Failure::bug(error.to_string()))?.map_err(failed)?;
     }
-    sink.file.sync_all().map_err(failed)?;
-    Ok(Some(connection))
+}
+
+/// The endpoint of a node that answers and has not been tried. With `--local` it is one that the user has named.
+async fn other_node(args: &BackupArgs, cluster_id: &str, tried: &[u64]) -> Outcome<Option<String>> {
+    let named = crate::endpoints::resolve(&args.call.cluster)?;
+    let seen = Probe::new(&named).all(NODE_WITHIN).await;
+    Ok(seen.into_iter().find_map(|(endpoint, seen)| {
+        let status = seen.ok().filter(|status| status.header.cluster_id == cluster_id)?;
+        let fits = if args.local { named.contains(&endpoint) } else { status.ready };
+        (fits && !tried.contains(&status.header.node_id)).then_some(endpoint)
+    }))
 }
 
 /// The file that is being written.
@@ -150,11 +202,14 @@ struct Sink {
 }
 
 impl Sink {
-    fn create(path: &Path, progress: watch::Sender<(u64, u64)>) -> io::Result<Sink> {
+    /// Also returns the bar that shows how far it is.
+    fn create(path: &Path, output: Output) -> io::Result<(Sink, Progress)> {
         use std::os::unix::fs::OpenOptionsExt as _;
         // It holds every secret that the cluster holds.
         let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-        Ok(Sink { file, unsynced: 0, progress })
+        let (progress, how_far) = watch::channel((0, 0));
+        let bar = Progress::bytes(output, "backing up", move || *how_far.borrow());
+        Ok((Sink { file, unsynced: 0, progress }, bar))
     }
 
     fn append(&mut self, data: &[u8], done_bytes: u64, total_bytes: u64) -> io::Result<()> {

@@ -1,12 +1,14 @@
 //! `holdfast recover`: compares the directories that have survived, and makes a new cluster of the best one.
 
 use std::env::temp_dir;
+use std::path::PathBuf;
 
-use holdfast_node::rescue::{Survey, Survivor};
+use holdfast_node::ServeError;
+use holdfast_node::rescue::{Salvage, Survey, Survivor};
 use serde_json::{Value, json};
 
 use super::form::quoted;
-use super::restore::{blocking, founded_json, next_steps};
+use super::restore::{blocking, founded_json, losses_json, losses_text, next_steps};
 use crate::args::RecoverArgs;
 use crate::codes::{Code, Exit};
 use crate::errors::{Failure, Outcome};
@@ -15,21 +17,23 @@ use crate::names::node_name;
 use crate::output::{Format, Output, one_line, print_line, table, table_text};
 use crate::probe::{Probe, leader};
 use crate::scratch::Scratch;
+use crate::serve::failure;
 use crate::units::clock_time;
 
 pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
-    crate::credential::choose(args.credential.as_deref())?;
+    match crate::credential::choose(args.credential.as_deref()) {
+        // HOLDFAST_CREDENTIAL often names a file in the directory that was just moved aside. Only a node that is
+        // still running needs a credential, and `check_lost` then asks for one.
+        Err(unusable) if args.credential.is_none() => {
+            output.note(&format!("going on without HOLDFAST_CREDENTIAL: {}", unusable.what));
+        }
+        chosen => drop(chosen?),
+    }
     let mut surveys = Vec::new();
     for dir in &args.survivors {
-        let dir = home::data_dir(dir)?;
         // One at a time: each takes the memory of a node.
-        let survey = move || {
-            let mut scratch = None;
-            let copy = || Ok(scratch.insert(Scratch::create(&temp_dir())?).path().join("copy"));
-            let survivor = Survivor::read(&dir, copy)?;
-            Ok(survivor.survey().clone())
-        };
-        surveys.push(blocking(output, "reading the directory", survey).await?);
+        let survey = |survivor: Survivor| Ok(survivor.survey().clone());
+        surveys.push(read(home::data_dir(dir)?, output, survey).await?);
     }
     let best = best(&surveys)?;
     check_lost(best).await?;
@@ -40,6 +44,8 @@ pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
             .cause(format!("cluster {new} continues it, and may have newer writes"))
             .help("use the directories of that cluster; if they are all lost, add --again"));
     }
+    let salvage = borrow_bodies(args, &surveys, best, output).await?;
+    let losses = best.losses.accept(&best.data_dir, &salvage).map_err(|error| failure(&error))?;
     if output.format == Format::Text {
         print_line(&plan(&surveys, best));
     }
@@ -48,28 +54,73 @@ pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
         "cluster_id": best.cluster_id,
         "directories": surveys.iter().map(survey_json).collect::<Value>(),
         "best": survey_json(best),
+        "lost": losses_json(&losses),
         "never_start_again": best.members.iter().map(|(id, endpoint)| {
             json!({ "node": node_name(*id), "endpoint": endpoint })
         }).collect::<Value>(),
     });
     let Some(into) = &args.into else {
         let again = if args.again { " --again" } else { "" };
-        let line = format!("holdfast recover {} --into EMPTY-DIR{again}", quoted(&best.data_dir));
-        output.answer(&format!("This is only the plan.\n\n  Recover   {line}"), || json);
+        let flag = if args.salvage { " --salvage" } else { "" };
+        // The other directories may have bodies that the best one has lost.
+        let needed = surveys.iter().filter(|survey| *survey == best || losses != best.losses);
+        let dirs = needed.map(|survey| quoted(&survey.data_dir)).collect::<Vec<_>>().join(" ");
+        let line = format!("holdfast recover {dirs} --into EMPTY-DIR{again}{flag}");
+        let text = format!("{}This is only the plan.\n\n  Recover   {line}", losses_text(&losses));
+        output.answer(&text, || json);
         return Ok(Exit::Done);
     };
     let (from, into) = (best.data_dir.clone(), home::data_dir(into)?);
     let clock = args.clock.chosen();
-    let recover = move || Survivor::open(&from)?.recover(&into, clock);
-    let founded = blocking(output, "recovering", recover).await?;
+    let recover = move || {
+        Survivor::open(&from, |mut survivor| {
+            Ok((survivor.salvage(salvage)?, survivor.recover(&into, clock)?))
+        })
+    };
+    let (losses, founded) = blocking(output, "recovering", recover).await?;
+    json["lost"] = losses_json(&losses);
     json["new_cluster"] = founded_json(&founded);
-    output.answer(&format!("Recovered. {}", next_steps(&founded)), || json);
+    output.answer(&format!("{}Recovered. {}", losses_text(&losses), next_steps(&founded)), || json);
     Ok(Exit::Done)
+}
+
+async fn read<T: Send + 'static>(
+    dir: PathBuf,
+    output: Output,
+    work: impl FnOnce(Survivor) -> Result<T, ServeError> + Send + 'static,
+) -> Outcome<T> {
+    let read = move || {
+        let mut scratch = None;
+        let copy = || Ok(scratch.insert(Scratch::create(&temp_dir())?).path().join("copy"));
+        Survivor::read(&dir, copy, work)
+    };
+    blocking(output, "reading the directory", read).await
+}
+
+/// Looks in the other directories for the bodies that the best one has lost.
+async fn borrow_bodies(
+    args: &RecoverArgs,
+    surveys: &[Survey],
+    best: &Survey,
+    output: Output,
+) -> Outcome<Salvage> {
+    let mut salvage = Salvage::new(args.salvage);
+    for other in surveys.iter().filter(|other| *other != best && !best.losses.objects.is_empty()) {
+        let losses = best.losses.clone();
+        let lend = move |survivor: Survivor| {
+            survivor.lend(&losses, &mut salvage);
+            Ok(salvage)
+        };
+        salvage = read(other.data_dir.clone(), output, lend).await?;
+    }
+    Ok(salvage)
 }
 
 /// The directory with the most complete log.
 fn best(surveys: &[Survey]) -> Outcome<&Survey> {
-    let best = surveys.iter().max_by_key(|survey| (survey.term, survey.index));
+    let best = surveys.iter().max_by_key(|survey| {
+        (survey.term, survey.index, survey.losses.entries.is_none(), survey.losses.is_empty())
+    });
     let best = best.ok_or_else(|| Failure::bug("no directory to recover"))?;
     let Some(other) = surveys.iter().find(|other| other.cluster_id != best.cluster_id) else {
         return Ok(best);
@@ -122,13 +173,18 @@ fn plan(surveys: &[Survey], best: &Survey) -> String {
         let dir = survey.data_dir.display().to_string();
         rows.add_row([node_name(survey.node_id), term, index, revision, time(survey), dir]);
     }
+    let cut_short = surveys.iter().filter(|survey| *survey != best).filter_map(|survey| {
+        let (node, entries) = (node_name(survey.node_id), survey.losses.entries.as_ref()?);
+        Some(format!("{node} has lost {entries}.\n"))
+    });
     let members =
         best.members.iter().map(|(id, at)| format!("{} at {}", node_name(*id), one_line(at)));
     format!(
-        "{}\n\n{} has the most. Writes after revision {} (time: {}) may be missing.\n\
+        "{}\n\n{}{} has the most. Writes after revision {} (time: {}) may be missing.\n\
          After a recovery, these nodes must never start again with their old directories, because together \
          they are a majority of the old cluster: {}.\n",
         table_text(&rows).trim_end(),
+        cut_short.collect::<String>(),
         node_name(best.node_id),
         best.revision,
         time(best),
@@ -144,5 +200,6 @@ fn survey_json(survey: &Survey) -> Value {
         "index": survey.index.to_string(),
         "revision": survey.revision.to_string(),
         "unix_ms": survey.unix_ms.map(|ms| ms.to_string()),
+        "lost": losses_json(&survey.losses),
     })
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use holdfast_node::ServeError;
 use holdfast_node::backup::Head;
-use holdfast_node::rescue::{self, Clock, Founded};
+use holdfast_node::rescue::{self, Clock, Founded, Losses};
 use serde_json::{Value, json};
 
 use super::form::quoted;
@@ -73,14 +73,28 @@ pub(super) fn next_steps(founded: &Founded) -> String {
         ),
         false => "holdfast serve --join IP:7480 --client-addr THEIR-IP:7480".to_owned(),
     };
-    let warning = match founded.is_secured {
-        true => "",
+    let trust = match founded.is_secured {
+        true => {
+            "It has the credentials of that revision: any that were removed or rotated later are valid again. \
+             Check holdfast clients list."
+        }
         false => {
-            "It is not secured. Run holdfast trust secure on loopback, or use --insecure-network beyond it.\n"
+            "It is not secured. Run holdfast trust secure on loopback, or use --insecure-network beyond it."
         }
     };
+    let owner = match founded.user {
+        0 => format!(
+            "Its files belong to root. If the node runs as another user, first run chown -R USER: {}\n",
+            quoted(&founded.data_dir)
+        ),
+        user if user != rustix::process::geteuid().as_raw() => {
+            format!("Its files belong to user {user}. Start the node as that user.\n")
+        }
+        _ => String::new(),
+    };
     format!(
-        "The new cluster is {}, with n1 as its only node. All sessions, leases and locks have ended.\n{warning}\n  \
+        "The new cluster is {}, with n1 as its only node. All sessions, leases and locks have ended.\n\
+         {trust}\n{owner}\n  \
          Start   holdfast serve --data-dir {} --client-addr IP:7480\n  \
          Others  {others}    (with empty directories)",
         founded.cluster_id,
@@ -93,7 +107,28 @@ pub(super) fn founded_json(founded: &Founded) -> Value {
         "cluster_id": founded.cluster_id,
         "revision": founded.revision.to_string(),
         "data_dir": founded.data_dir.to_string_lossy(),
+        "credentials": founded.credentials,
     })
+}
+
+/// A paragraph that lists what was left out; empty if nothing was.
+pub(super) fn losses_text(losses: &Losses) -> String {
+    let entries = losses.entries.iter().map(ToString::to_string);
+    let lines = entries.chain(losses.objects.iter().map(ToString::to_string));
+    let lines: String = lines.map(|line| format!("  {line}\n")).collect();
+    if lines.is_empty() { lines } else { format!("Damaged, and left out:\n{lines}\n") }
+}
+
+pub(super) fn losses_json(losses: &Losses) -> Value {
+    let entries = losses.entries.as_ref().map(|entries| {
+        let (first, last) = (entries.first.to_string(), entries.last.map(|last| last.to_string()));
+        json!({ "first": first, "last": last, "cause": entries.cause })
+    });
+    let objects = losses.objects.iter().map(|object| {
+        let id = object.id.to_string();
+        json!({ "namespace": object.namespace, "id": id, "class": object.class_name })
+    });
+    json!({ "entries": entries, "objects": objects.collect::<Value>() })
 }
 
 pub(super) fn head_json(schema: &str, head: &Head) -> Value {

@@ -1,9 +1,9 @@
 //! The errors that a verdict can be: no quorum, nobody there, or two clusters.
 //!
-//! Invariant: the help mentions lost disks, which leads to `recover`, only if a majority of the voters answers
-//! neither the caller nor the node that judges, and the caller reaches that node at its own address.
+//! Invariant: the help mentions lost disks, which leads to `recover`, only if moved nodes are waiting, or if a majority
+//! of the voters answers neither the caller nor the node that judges, and the caller reaches that node at its own address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::text::unreachable;
 use super::{Assessment, NodeView, Verdict};
@@ -24,7 +24,7 @@ impl Assessment {
         }
         match self.verdict {
             Verdict::Healthy | Verdict::Degraded => None,
-            Verdict::NoQuorum => Some(self.no_quorum()),
+            Verdict::NoQuorum => Some(self.moved().unwrap_or_else(|| self.no_quorum())),
             Verdict::Unreachable => Some(self.unreachable()),
         }
     }
@@ -63,6 +63,19 @@ impl Assessment {
             .help(format!(
                 "start the other nodes of the cluster, or start {it} with --join HOST:PORT of a member"
             ))
+    }
+
+    /// Nodes on moved directories wait, and say for what.
+    fn moved(&self) -> Option<Failure> {
+        let reports = self.nodes.iter().flat_map(|node| &node.report);
+        let waits: BTreeSet<&str> =
+            reports.filter_map(|report| report.not_ready.strip_prefix("moved: ")).collect();
+        let help = "start all voters, the copies with --moved, and at new addresses with --join HOST:PORT \
+                    of another one. To go back, stop the copies, then start the originals. If disks are \
+                    lost: holdfast help no-quorum";
+        let failure =
+            Failure::new(Code::NoQuorum, "the cluster cannot commit writes while it is moved");
+        (!waits.is_empty()).then(|| failure.cause(Vec::from_iter(waits).join("; ")).help(help))
     }
 
     fn no_quorum(&self) -> Failure {

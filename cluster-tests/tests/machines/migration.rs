@@ -10,12 +10,15 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::Store as _;
-use holdfast_cluster_tests::{HANG, holdfast, report, scale, skip};
+use holdfast_cluster_tests::loopfs::{self, LoopFs};
+use holdfast_cluster_tests::{HANG, holdfast, released, report, scale, skip};
 use holdfast_proto::v1;
 use holdfast_proto::v1::upload_request::Staged;
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::old_data::{Node, lines, tar, to_record};
+use crate::quota::free;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The system calls that end a step.
@@ -25,40 +28,84 @@ const STEPS: &str = "/^(fsync|fdatasync|rename.*|unlink.*|mkdir.*|rmdir)$";
 type Open = [u64; 4];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_migration_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+async fn a_migration_of_ea948bb_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+    killed_at_each_step("ea948bb", async |_| Ok(())).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_of_1cde42b_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+    killed_at_each_step("1cde42b", hold_lock).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_room_the_directory_stays_with_its_release() -> anyhow::Result<()> {
+    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let old = match loopfs::unavailable(base).map_or_else(|| released("1cde42b"), Err) {
+        Ok(old) => old,
+        Err(why) => return skip(&why),
+    };
+    let disk = LoopFs::create(base, 200 << 20)?;
+    let (dir, archive) = (disk.path(), archive("1cde42b"));
+    let (root, filler) = (dir.to_string_lossy(), dir.join("filler"));
+    tar(&["-xzf", &archive, "-C", &root])?;
+    let all_but = free(&dir)? - (16 << 20);
+    fallocate(std::fs::File::create(&filler)?, FallocateFlags::empty(), 0, all_but)?;
+    let serve = |program: &Path| {
+        let addresses = ["--client-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"];
+        let mut serve = Command::new(program);
+        serve.args(["serve", "--moved", "--data-dir"]).arg(dir.join("data")).args(addresses);
+        serve.output().map(|ended| String::from_utf8_lossy(&ended.stderr).into_owned())
+    };
+    let said = serve(&holdfast()?)?;
+    ensure!(said.contains("error[no-room-to-migrate]") && said.contains("needs 2"), "{said}");
+    // Only the modes have changed.
+    tar(&["-xzf", &archive, "-C", &root, "--one-top-level=before"])?;
+    for name in ["CURRENT", "state-1", "raft-log"] {
+        let [before, now] = ["before/data", "data"].map(|data| dir.join(data).join(name));
+        ensure!(Command::new("diff").arg("-r").args([before, now]).status()?.success(), "{name}");
+    }
+    std::fs::remove_file(filler)?;
+    Node::start(&old, &dir, "--moved").await?.answers_again().await?;
+    check(&dir).await?;
+    let said = serve(&old)?;
+    ensure!(said.contains("error[newer-format]"), "{said}");
+    Ok(())
+}
+
+fn archive(release: &str) -> String {
+    format!("{}/data/{release}-busy.tar.gz", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// `more` is as in [`record`].
+async fn killed_at_each_step(
+    release: &str,
+    more: impl AsyncFn(&Node) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let archive = archive(release);
+    if let Some(program) = to_record(release, Path::new(&archive))? {
+        record(&program, &archive, more).await?;
+    }
+    let dir = tempfile::tempdir()?;
+    tar(&["-xzf", &archive, "-C", &dir.path().to_string_lossy()])?;
+    check(dir.path()).await?;
     if !Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success()) {
         return skip("strace is missing, or not allowed");
     }
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/data/ea948bb-busy.tar.gz");
-    if let Some(program) = to_record("ea948bb", Path::new(archive))? {
-        record(&program, archive, async |_| Ok(())).await?;
-    }
     for (kills, steps) in (1..).step_by(scale(1, 17)).enumerate() {
         let dir = tempfile::tempdir()?;
-        tar(&["-xzf", archive, "-C", &dir.path().to_string_lossy()])?;
+        tar(&["-xzf", &archive, "-C", &dir.path().to_string_lossy()])?;
         let had_started = kill_after(steps, &dir.path().join("data"))?;
         check(dir.path()).await.with_context(|| format!("killed after {steps} steps"))?;
         if had_started {
             ensure!(kills > 2, "the migration was not seen");
             report(
-                "migration of ea948bb, killed between its steps",
+                &format!("migration of {release}, killed between its steps"),
                 format!("whole after {kills} of {kills} kills"),
             );
             break;
         }
     }
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_the_second_release_opens_whole() -> anyhow::Result<()> {
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/data/1cde42b-busy.tar.gz");
-    if let Some(program) = to_record("1cde42b", Path::new(archive))? {
-        record(&program, archive, hold_lock).await?;
-    }
-    let dir = tempfile::tempdir()?;
-    tar(&["-xzf", archive, "-C", &dir.path().to_string_lossy()])?;
-    check(dir.path()).await
 }
 
 /// Starts a node, slowed down, and kills it after so many steps; returns whether it served before.

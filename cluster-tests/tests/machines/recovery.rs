@@ -9,6 +9,12 @@ use super::{all_there, client_of, leader, start, write};
 
 const PAGE: &str = "backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
+/// As three-machines.md leaves the shell. The first step of a recovery moves that file.
+const EXPORT: &str = "export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential\n";
+/// Root leaves no file of its own in the old directory or in the new one.
+const AS_ROOT: &str = "holdfast backup file --data-dir /var/lib/holdfast.old
+holdfast recover /var/lib/holdfast.old --again --into /var/lib/new/data
+if find /var/lib/holdfast.old /var/lib/new -user root | grep .; then exit 1; fi";
 
 #[test]
 fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::Result<()> {
@@ -28,8 +34,9 @@ fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::R
         let blocks = blocks_of(PAGE, "Recovering from a lost majority", "sh")?;
         let [everywhere, compare, recover, start, clean] = &blocks[..] else { bail!("{blocks:?}") };
         on_all(site, everywhere)?;
-        says(survivor, compare, "may be missing").await?;
-        run(survivor, recover)?;
+        says(survivor, &format!("{EXPORT}{compare}"), "may be missing").await?;
+        run(survivor, &format!("{EXPORT}{recover}"))?;
+        run(survivor, AS_ROOT)?;
         run(survivor, start)?;
         join_others(site, survivor).await?;
         says(first, &get, "1702").await?;
@@ -37,7 +44,11 @@ fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::R
 
         on_all(site, DESTROY)?;
         on_all(site, everywhere)?;
-        run(first, &blocks_of(PAGE, "Restoring a backup", "sh")?[0])?;
+        let restore = &blocks_of(PAGE, "Restoring a backup", "sh")?[0];
+        run(first, &format!("{EXPORT}{restore}rm -r /var/lib/holdfast/*"))?;
+        // The service could not open what root had restored.
+        let said = first.shell(&restore.replace("runuser -u holdfast -- ", ""))?;
+        ensure!(said.success && said.text.contains("are valid again"), "{said:?}");
         run(first, start)?;
         join_others(site, first).await?;
         says(first, &get, "1701").await

@@ -7,5 +7,6 @@ pub(crate) mod growth;
 pub mod import;
 pub mod inspect;
 pub(crate) mod machine;
+mod salvage;
 pub mod sessions;
 pub(crate) mod successor;

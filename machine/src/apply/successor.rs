@@ -1,4 +1,4 @@
-//! The first state of a cluster that continues another one, after a restore or a recovery.
+//! The first state of a cluster that continues another one, after a restore, a recovery or a fork.
 //!
 //! The old cluster may have gone on beyond this state, and nobody knows how far. So the new one numbers
 //! everything from a *floor* that its founder chooses above all numbers that any cluster has given out.
@@ -62,6 +62,14 @@ impl State {
         })?;
         self.apply_next(Payload::Membership(members))?;
         Ok(self)
+    }
+
+    /// Counts the log as applied at least up to this term and this index. A successor then follows every log of the
+    /// old cluster that ends before.
+    pub fn skip_to(&mut self, to: LogPosition) {
+        let at = self.header.applied.unwrap_or(to);
+        self.header.applied =
+            Some(LogPosition { index: at.index.max(to.index), term: at.term.max(to.term) });
     }
 
     fn apply_next(&mut self, payload: Payload<'_>) -> Result<(), Fault> {

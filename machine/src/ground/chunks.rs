@@ -137,6 +137,11 @@ pub(crate) fn comes_or_goes(key: &[u8], row: &Touched) -> Result<Option<(Hash, b
     })
 }
 
+/// Whether a row names this chunk.
+pub(crate) fn has(view: View<'_>, hash: Hash) -> Result<bool, Fault> {
+    Ok(CHUNKS.get(view, hash)?.is_some())
+}
+
 /// All chunks in order of their hashes, with their sizes in bytes.
 pub(crate) fn all(view: View<'_>) -> impl Iterator<Item = Result<(Hash, u64), Fault>> {
     CHUNKS.scan_all(view).map(|row| row.map(|(hash, chunk)| (hash, chunk.bytes)))

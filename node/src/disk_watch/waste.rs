@@ -1,54 +1,52 @@
 //! When the state is written anew, so that what was deleted or replaced takes no space on the disk.
 
+use std::io;
+
+use holdfast_machine::{State, objects};
+
 use crate::node::Node;
 use crate::quota::Space;
+use crate::raft::machine::applied_index;
+use crate::store::{Contents, EachRow, Hash};
 
-/// What a row takes on the disk beside its bytes.
-const ROW_BYTES: u64 = 9;
+/// What a row takes in sled beside its bytes.
+const ROW_BYTES: u64 = 16;
+/// A new database takes up to so many times the size of its rows and bodies.
+const FRESH_TIMES: u64 = 3;
 /// Waste that is not worth the work.
-const WASTE_MIN: u64 = 24 << 20;
+const WASTE_MIN: u64 = 32 << 20;
 
-/// Has rows or bodies written anew if they take much more than they need, and there is room to do so.
+/// Has the state written anew if it takes much more than it needs, and there is room to do so.
 pub(super) fn look(node: &Node, own: &Space) {
     let state = node.applied.state();
-    let bodies = state.body_bytes();
-    let rows = state.bytes() - bodies + state.len() as u64 * ROW_BYTES;
-    let (rows_taken, bodies_taken) = node.store.disk_bytes();
-    // A third of them changes before they are written once more.
-    if rows_taken > rows + rows / 3 + WASTE_MIN && has_room(own, rows) {
-        node.store.ask_for_rows();
-    }
-    // Fresh from the engine, they take up to twice their size. Large ones count here, and are files.
-    if bodies_taken > 3 * bodies + 2 * WASTE_MIN && has_room(own, 2 * bodies) {
-        node.store.write_bodies_anew();
+    // Large bodies count here, although they are files, which are not copied.
+    let fresh = FRESH_TIMES * (state.bytes() + state.len() as u64 * ROW_BYTES);
+    let spare_bytes = spare_bytes(own);
+    if node.store.disk_bytes() > fresh + fresh / 3 + WASTE_MIN
+        && own.free_bytes > spare_bytes + fresh
+    {
+        node.store.rewrite(Box::new(state), spare_bytes);
     }
 }
 
-/// Whether so much fits beside what is there. Where the floor is broken, the reserve is there for this.
-fn has_room(disk: &Space, needed: u64) -> bool {
-    let floor = if disk.is_low { 0 } else { disk.floor_bytes };
-    disk.free_bytes > needed + needed / 2 + WASTE_MIN + floor
+/// How much of the disk a new generation leaves free. Deletes make sled grow, so a disk that is low because of the
+/// state can only recover by a new generation; that may take half of what is left.
+fn spare_bytes(disk: &Space) -> u64 {
+    if disk.is_low { disk.free_bytes / 2 } else { disk.floor_bytes }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Contents for State {
+    fn applied_index(&self) -> u64 {
+        applied_index(self)
+    }
 
-    const GIB: u64 = 1 << 30;
+    fn rows(&self, each: &mut EachRow<'_>) -> io::Result<()> {
+        let (key, value) = self.header_row();
+        each(&key, &value)?;
+        State::rows(self).try_for_each(|(key, value)| each(key, value))
+    }
 
-    #[test]
-    fn writing_anew_never_breaks_the_floor_and_ends_a_broken_one() {
-        let mut disk = Space {
-            node: 1,
-            free_bytes: 3 * GIB,
-            floor_bytes: GIB,
-            free_inodes: 1 << 20,
-            floor_inodes: 0,
-            is_low: false,
-        };
-        assert!(has_room(&disk, GIB) && !has_room(&disk, 3 * GIB / 2));
-        disk.free_bytes = GIB / 2;
-        disk.is_low = true;
-        assert!(has_room(&disk, GIB / 4) && !has_room(&disk, GIB / 2));
+    fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()> {
+        objects::chunks(self).try_for_each(|chunk| each(&chunk.map_err(io::Error::other)?.0.0))
     }
 }

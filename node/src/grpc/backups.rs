@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use holdfast_machine::{Command, State, backups};
+use holdfast_machine::{Command, Hash, State, backups};
 use holdfast_proto::v1;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 
-use super::Calls;
 use super::feed::{self, Ended, Feed, Responses};
+use super::{Calls, mend};
 use crate::backup::{self, Head};
 use crate::node::Node;
 use crate::read::ReadFailed;
@@ -65,7 +65,11 @@ impl v1::backups_server::Backups for Calls {
 }
 
 /// Returns only when the writing thread has ended, so that the caller's pin outlives it.
-async fn send(node: &Node, state: State, feed: &Feed<v1::TakeBackupResponse>) -> Result<(), Ended> {
+async fn send(
+    node: &Arc<Node>,
+    state: State,
+    feed: &Feed<v1::TakeBackupResponse>,
+) -> Result<(), Ended> {
     let head = Head::of(&node.peers.own().cluster_id, &state, runtime::wall_ms());
     let (header, total_bytes) = (feed.header_of(&state), head.state_bytes);
     let part = &|data, done_bytes: u64, is_last| v1::TakeBackupResponse {
@@ -76,10 +80,10 @@ async fn send(node: &Node, state: State, feed: &Feed<v1::TakeBackupResponse>) ->
         is_last,
     };
     let (written, mut unsent) = mpsc::channel(1);
-    let store = node.store.clone();
+    let reader = Arc::clone(node);
     let writing = runtime::blocking(move || {
         let mut emit = |data, done| written.blocking_send((data, done)).map_err(io::Error::other);
-        backup::write(&head, &state, |hash| store.body(hash), &mut emit)
+        backup::write(&head, &state, |hash| mend::body(&reader, Hash(*hash)), &mut emit)
     });
     let sending = async move {
         while let Some((data, done)) = unsent.recv().await {

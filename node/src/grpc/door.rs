@@ -17,6 +17,7 @@ use crate::node::Node;
 use crate::raft::network::{Peers, keys, number};
 use crate::raft::roster::{Caller, Start};
 use crate::security::Security;
+use crate::standing;
 
 /// What is behind the peer port; clones share it.
 #[derive(Clone)]
@@ -92,9 +93,12 @@ impl Door {
     /// What is answered to a greeting, by whatever is behind the door by now.
     pub(super) fn answer(&self, greeting: &peer::HelloRequest) -> peer::HelloResponse {
         if let Some(peers) = self.0.peers.get() {
+            let answer = peers.roster().answer(greeting);
+            let standing = self.0.node.get().map(|node| standing::describe(node));
             return peer::HelloResponse {
                 key: self.security().key.clone(),
-                ..peers.roster().answer(greeting)
+                standing: standing.or(answer.standing),
+                ..answer
             };
         }
         let (incarnation, nonce) = *self.newcomer();

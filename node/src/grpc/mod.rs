@@ -16,6 +16,7 @@ mod health;
 pub(crate) mod join;
 mod locks;
 mod masters;
+pub(crate) mod mend;
 mod objects;
 pub(crate) mod own_cluster;
 pub(crate) mod peer;

@@ -32,8 +32,8 @@ use crate::node::Node;
 use crate::raft::convert;
 use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::network::{MESSAGE_BYTES_MAX, Peers, Received, keys};
-use crate::raft::roster::{Asks, Caller, Unwelcome};
-use crate::runtime;
+use crate::raft::roster::{Asks, Caller, Start, Unwelcome};
+use crate::{runtime, standing};
 
 /// How long the process at a near member's address may take to say who it is.
 const HELLO_MAX: Duration = Duration::from_millis(300);
@@ -65,8 +65,8 @@ pub(crate) fn peer_routes(door: &Door) -> Routes {
 #[derive(Clone)]
 struct PeerCalls {
     door: Door,
-    /// The newest nonce of each member whose process was made sure of.
-    known: Arc<Mutex<BTreeMap<u64, u64>>>,
+    /// The newest start of each member whose process was made sure of.
+    known: Arc<Mutex<BTreeMap<u64, Start>>>,
     succession: Succession,
 }
 
@@ -104,8 +104,8 @@ impl PeerCalls {
 
     /// Makes sure that a new process of a member is no copy beside its original, and remembers it.
     async fn make_sure(&self, peers: &Peers, caller: &Caller) -> Result<(), Unwelcome> {
-        let (id, nonce) = (caller.node_id, caller.start.nonce);
-        if self.known().get(&id) == Some(&nonce) {
+        let id = caller.node_id;
+        if self.known().get(&id) == Some(&caller.start) {
             return Ok(());
         }
         let Some(member) = peers.roster().member(id) else { return Ok(()) };
@@ -114,7 +114,7 @@ impl PeerCalls {
             // Nobody answers there: the caller may be that node on its way to a new address.
             let Ok(hello) = peers.ask_who(&endpoint, deadline).await else { continue };
             let is_it = hello.node_id == id && hello.incarnation == member.incarnation;
-            if is_it && hello.nonce != nonce {
+            if is_it && standing::are_rivals(caller.start, &hello) {
                 return Err(Unwelcome::Copy { node: id, endpoint });
             }
         }
@@ -125,11 +125,11 @@ impl PeerCalls {
             })
             .await;
         }
-        self.known().insert(id, nonce);
+        self.known().insert(id, caller.start);
         Ok(())
     }
 
-    fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, u64>> {
+    fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Start>> {
         self.known.lock().expect("no code panics while it holds this lock")
     }
 
@@ -141,6 +141,7 @@ impl PeerCalls {
             self.door.note(caller);
             return Ok(());
         };
+        peers.roster().note_invitation(&greeting.fork);
         if peers.roster().admit_member(&caller, false).is_err() {
             return Ok(());
         }
@@ -189,7 +190,7 @@ impl Peer for PeerCalls {
         let node = self.check(request.metadata(), Asks::Store).await?;
         // A message that cannot be read ends the stream: openraft sees its input close, and the
         // leader opens a new one.
-        let nonce = door::caller(request.metadata())?.start.nonce;
+        let Caller { node_id, start: Start { nonce, .. }, .. } = door::caller(request.metadata())?;
         let (door, succession) = (self.door.clone(), self.succession.clone());
         let requests =
             futures::stream::unfold((request.into_inner(), None), move |(mut messages, last)| {
@@ -201,12 +202,15 @@ impl Peer for PeerCalls {
                         }
                         return None;
                     };
+                    let last = message.leader_synced;
                     let request = convert::append_from_wire(message)
                         .inspect_err(|error| {
                             tracing::warn!("cannot append entries from a peer: {error}")
                         })
                         .ok()?;
                     let led = request.vote.leader_id;
+                    let had = peer::Progress { term: led.term, last };
+                    door.peers()?.roster().note_had(node_id, nonce, had);
                     Some((request, (messages, Some(led))))
                 }
             });
@@ -241,7 +245,7 @@ impl Peer for PeerCalls {
         &self,
         request: Request<peer::TransferLeaderRequest>,
     ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
-        let node = self.check(request.metadata(), Asks::Vote).await?;
+        let node = self.check(request.metadata(), Asks::Stand).await?;
         let request = request.into_inner();
         let from = convert::vote_from_wire(request.from).map_err(malformed)?;
         let last = request.last_log_id.map(convert::log_id_from_wire);
@@ -336,6 +340,14 @@ impl Peer for PeerCalls {
             digest: digest.map(|(_, digest)| Bytes::copy_from_slice(digest)),
             version: crate::digests::DIGEST_VERSION,
         }))
+    }
+
+    async fn body(
+        &self,
+        request: Request<peer::BodyRequest>,
+    ) -> Result<Response<peer::BodyResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        Ok(Response::new(super::mend::answer(node, request.get_ref()).await))
     }
 
     async fn report(

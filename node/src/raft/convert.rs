@@ -70,8 +70,12 @@ fn entry_from_wire(entry: peer::Entry) -> Result<Entry, Malformed> {
     Ok(Entry { log_id: log_id_from_wire(log_id), payload })
 }
 
-pub(crate) fn append_to_wire(request: AppendEntriesRequest<TypeConfig>) -> peer::AppendRequest {
+pub(crate) fn append_to_wire(
+    request: AppendEntriesRequest<TypeConfig>,
+    leader_synced: Option<peer::LogId>,
+) -> peer::AppendRequest {
     peer::AppendRequest {
+        leader_synced,
         vote: Some(vote_to_wire(request.vote)),
         prev_log_id: request.prev_log_id.map(log_id_to_wire),
         leader_commit: request.leader_commit.map(log_id_to_wire),

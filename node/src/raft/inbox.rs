@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt as _, future, stream};
+use futures::{Stream, StreamExt as _, stream};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{SnapshotResponse, StreamAppendError, VoteRequest, VoteResponse};
 
 use super::appends::{self, Answer, Append};
+use super::committed::Committed;
 use super::lag::Lag;
 use super::machine::Applied;
 use super::roster::Roster;
@@ -25,6 +26,7 @@ pub(crate) struct Inbox {
     pub(crate) pace: Arc<Pace>,
     pub(crate) applied: Arc<Applied>,
     pub(crate) lag: Arc<Lag>,
+    pub(crate) committed: Arc<Committed>,
 }
 
 impl Inbox {
@@ -33,9 +35,13 @@ impl Inbox {
         &self,
         requests: impl Stream<Item = Append> + Send + 'static,
     ) -> BoxStream<'static, Result<Answer, Fatal<TypeConfig>>> {
-        let inbox = self.clone();
-        let requests = requests.take_while(move |request| future::ready(inbox.admits(request)));
-        self.raft.stream_append(requests.boxed()).boxed()
+        let begin = (requests.boxed(), self.clone());
+        let admitted = stream::unfold(begin, |(mut requests, inbox)| async move {
+            let request = requests.next().await?;
+            let is_admitted = inbox.admits(&request).await;
+            is_admitted.then_some((request, (requests, inbox)))
+        });
+        self.raft.stream_append(admitted.fuse().boxed()).boxed()
     }
 
     pub(crate) async fn pre_vote(
@@ -73,6 +79,9 @@ impl Inbox {
     ) -> Result<SnapshotResponse<TypeConfig>, Stopped> {
         let last = snapshot.meta.last_log_id;
         let probe = Append { vote, prev_log_id: last, leader_commit: last, entries: Vec::new() };
+        if !self.committed.allows(&probe, &self.raft).await {
+            return Err(Fatal::Stopped.into());
+        }
         let answer = self.raft.stream_append(stream::iter([probe]).boxed()).boxed().next().await;
         match answer.ok_or(Fatal::Stopped)?? {
             Ok(_) => Ok(SnapshotResponse::new(vote)),
@@ -83,11 +92,14 @@ impl Inbox {
         }
     }
 
-    /// Notes who leads and what is committed; false if the append is inconsistent.
-    fn admits(&self, request: &Append) -> bool {
+    /// Notes who leads and what is committed; false if the append is inconsistent, or contradicts a committed entry.
+    async fn admits(&self, request: &Append) -> bool {
         let leader = request.vote.leader_id;
         if let Err(why) = appends::check(request) {
             tracing::warn!("refused an append of n{}: {why}", leader.voted_for);
+            return false;
+        }
+        if !self.committed.allows(request, &self.raft).await {
             return false;
         }
         self.pace.heard();
@@ -111,7 +123,7 @@ mod tests {
     use crate::raft::machine::{StateMachine, apply_entry, snapshot_meta};
     use crate::raft::network::{Dialer, Peers};
     use crate::raft::outbox::Factory;
-    use crate::raft::types::{Entry, LogId};
+    use crate::raft::types::{Batch, Entry, LogId};
     use crate::security::{Security, certificates};
     use crate::store::{DataDir, LogStore, Network, StateStore, TrustFile};
 
@@ -129,9 +141,13 @@ mod tests {
         let (roster, applied) = (Arc::clone(peers.roster()), machine.applied());
         let pace = Pace::new(Default::default(), Default::default());
         let (counters, notices) = Default::default();
-        let factory = Factory { peers, counters, pace: Arc::clone(&pace), notices };
-        let raft = Raft::new(2, Arc::default(), factory, Log::new(log, start).unwrap(), machine);
-        (Inbox { raft: raft.await.unwrap(), roster, pace, applied, lag: Arc::default() }, store)
+        let log = Log::new(log, start).unwrap();
+        let stop_reason = crate::runtime::watch::channel(None).0;
+        let committed = Arc::new(Committed::new(log.clone(), &applied, stop_reason));
+        let factory =
+            Factory { log: log.clone(), peers, counters, pace: Arc::clone(&pace), notices };
+        let raft = Raft::new(2, Arc::default(), factory, log, machine).await.unwrap();
+        (Inbox { raft, roster, pace, applied, lag: Arc::default(), committed }, store)
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -157,6 +173,87 @@ mod tests {
         let wait = inbox.raft.wait(None);
         wait.applied_index(Some(2), "the snapshot's entries are committed").await.unwrap();
         assert_eq!(inbox.raft.metrics().borrow_watched().snapshot, None);
+        inbox.raft.shutdown().await.unwrap();
+    }
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId::new_term_index(term, index)
+    }
+
+    fn led(term: u64, previous: Option<LogId>, entries: Vec<Entry>) -> Append {
+        let vote = Vote::new_committed(term, 1);
+        Append { vote, prev_log_id: previous, leader_commit: None, entries }
+    }
+
+    async fn answers(inbox: &Inbox, append: Append) -> Vec<Answer> {
+        inbox.append(stream::iter([append])).map(Result::unwrap).collect().await
+    }
+
+    /// A follower with the entries 0 to 6 of term 3, of which it has applied those up to 4.
+    async fn committed_to_4(path: &std::path::Path) -> (Inbox, StateStore) {
+        let (inbox, store) = follower(path).await;
+        let entries = (0..7).map(|index| Entry::new_blank(id(3, index))).collect();
+        answers(&inbox, Append { leader_commit: Some(id(3, 4)), ..led(3, None, entries) }).await;
+        inbox.raft.wait(None).applied_index(Some(4), "they are committed").await.unwrap();
+        (inbox, store)
+    }
+
+    // N12
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_that_contradicts_a_committed_entry_changes_nothing() {
+        let other = Entry::new_normal(id(3, 4), Batch(bytes::Bytes::from_static(b"other")));
+        let contradictions = [
+            led(5, Some(id(5, 4)), vec![]),
+            led(5, Some(id(2, 9)), vec![]),
+            led(5, Some(id(3, 3)), vec![Entry::new_blank(id(5, 4))]),
+            Append { leader_commit: Some(id(4, 2)), ..led(5, None, vec![]) },
+            led(3, Some(id(3, 2)), vec![Entry::new_blank(id(3, 3)), other]),
+        ];
+        for append in contradictions {
+            let temp = tempfile::tempdir().unwrap();
+            let (inbox, _store) = committed_to_4(temp.path()).await;
+            assert_eq!(answers(&inbox, append.clone()).await, [], "{append}");
+            assert!(inbox.committed.conflict().is_some(), "{append}");
+            assert_eq!(answers(&inbox, led(3, Some(id(3, 6)), vec![])).await, []);
+            let state =
+                inbox.raft.with_raft_state(|it| (*it.vote_ref(), it.log_ids.last().copied()));
+            assert_eq!(state.await.unwrap(), (Vote::new_committed(3, 1), Some(id(3, 6))));
+            inbox.raft.shutdown().await.unwrap();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn deposed_leaders_and_uncommitted_entries_are_no_conflict_but_a_snapshot_can_be() {
+        let temp = tempfile::tempdir().unwrap();
+        let (inbox, store) = committed_to_4(temp.path()).await;
+        let deposed = answers(&inbox, led(2, Some(id(2, 9)), vec![])).await;
+        assert!(matches!(deposed[..], [Err(StreamAppendError::HigherVote(_))]), "{deposed:?}");
+        let entries = vec![Entry::new_blank(id(3, 4)), Entry::new_blank(id(5, 5))];
+        assert_eq!(answers(&inbox, led(5, Some(id(3, 3)), entries)).await, [Ok(Some(id(5, 5)))]);
+        assert_eq!(inbox.committed.conflict(), None);
+
+        let (mut state, pin) = (holdfast_machine::State::new(), inbox.applied.pinned().1);
+        apply_entry(&mut state, &Entry::new_blank(id(5, 0))).unwrap();
+        let meta = snapshot_meta(&state).unwrap();
+        let snapshot = Snapshot { meta, snapshot: Image::kept(state, store, pin) };
+        inbox.install(Vote::new_committed(5, 1), snapshot).await.unwrap_err();
+        assert!(inbox.committed.conflict().is_some());
+        inbox.raft.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_stored_state_counts_as_committed_when_the_log_has_no_mark() {
+        let temp = tempfile::tempdir().unwrap();
+        let (inbox, _store) = committed_to_4(&temp.path().join("applied")).await;
+        let dir = DataDir::open(temp.path().join("log"), Arc::new(|fault| panic!("{fault}")));
+        let (log, start) = LogStore::open(&dir.unwrap(), 0).unwrap();
+        let (stop_reason, stopped) = crate::runtime::watch::channel(None);
+        let committed = Committed::new(Log::new(log, start).unwrap(), &inbox.applied, stop_reason);
+        assert!(committed.allows(&led(5, Some(id(5, 5)), vec![]), &inbox.raft).await);
+        assert!(!committed.allows(&led(5, Some(id(5, 4)), vec![]), &inbox.raft).await);
+        let why = "n1, the leader of term 5, has entry 4 from term 5, but this node has committed \
+                   entry 4 from term 3";
+        assert_eq!(stopped.borrow().as_deref(), Some(why));
         inbox.raft.shutdown().await.unwrap();
     }
 }

@@ -17,6 +17,7 @@ use openraft::{OptionalSend, RaftTypeConfig};
 use tokio::sync::oneshot;
 
 use super::codec;
+use super::terms::Terms;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::runtime;
 use crate::store::{LogStart, LogStore};
@@ -38,17 +39,25 @@ struct Cached {
     committed: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
+    terms: Terms,
 }
 
 impl Log {
     /// Wraps an opened store, decoding what it recovered.
     pub(crate) fn new(store: LogStore, start: LogStart) -> io::Result<Log> {
-        let purged: Option<LogId> =
-            start.purged.map(|bytes| codec::decode("purged log id", &bytes)).transpose()?;
+        let (purged, terms) = start.purged.map(|mark| Terms::from_mark(&mark)).transpose()?.unzip();
         let last = match (start.last_index, start.last_entry) {
             (Some(index), Some(record)) => Some(codec::record_log_id(index, &record)?),
             (_, _) => purged,
         };
+        let mut terms = terms.unwrap_or_default();
+        if let Some(last) = last {
+            let id_at = |index| match store.read(index..index + 1, 0)?.first() {
+                Some((_, record)) => codec::record_log_id(index, record),
+                None => Err(io::Error::other(format!("the log lacks entry {index}"))),
+            };
+            terms.search(purged.map_or_else(|| id_at(0), Ok)?, last, &id_at)?;
+        }
         let cached = Cached {
             vote: start.vote.map(|bytes| codec::decode("vote", &bytes)).transpose()?,
             committed: start
@@ -57,6 +66,7 @@ impl Log {
                 .transpose()?,
             purged,
             last,
+            terms,
         };
         Ok(Log { store, cached: Arc::new(Mutex::new(cached)) })
     }
@@ -64,6 +74,18 @@ impl Log {
     /// The index of the last entry that was purged; 0 if none was.
     pub(crate) fn purged_index(&self) -> u64 {
         self.cached().purged.map_or(0, |purged| purged.index)
+    }
+
+    /// The last entry that the log knows to be committed.
+    pub(super) fn committed(&self) -> Option<LogId> {
+        let cached = self.cached();
+        cached.committed.max(cached.purged)
+    }
+
+    /// The purged entries before and after each change of term, as far as they are remembered.
+    pub(super) fn purged_terms(&self) -> Vec<LogId> {
+        let cached = self.cached();
+        cached.purged.map_or(Vec::new(), |purged| cached.terms.up_to(purged.index).to_vec())
     }
 
     /// How far the log goes, and under which term's leader.
@@ -188,17 +210,17 @@ impl RaftLogStorage<TypeConfig> for Log {
         I: IntoIterator<Item = <TypeConfig as RaftTypeConfig>::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut last = None;
         let records = entries
             .into_iter()
             .map(|entry| {
-                last = Some(entry.log_id);
-                (entry.log_id.index, codec::encode_record(&entry))
+                let record = codec::encode_record(&entry);
+                let mut cached = self.cached();
+                if let Some(previous) = cached.last.replace(entry.log_id) {
+                    cached.terms.append(previous, entry.log_id);
+                }
+                (entry.log_id.index, record)
             })
             .collect();
-        if let Some(last) = last {
-            self.cached().last = Some(last);
-        }
         self.store.append(records, Box::new(move |result| callback.io_completed(result)));
         Ok(())
     }
@@ -209,22 +231,30 @@ impl RaftLogStorage<TypeConfig> for Log {
             let mut cached = self.cached();
             // Truncating behind the end leaves the end where it is.
             if cached.last.is_some_and(|present| present.index >= from) {
+                if cached.committed.is_some_and(|committed| committed.index >= from) {
+                    return Err(io::Error::other(format!("refused to cut committed entry {from}")));
+                }
                 cached.last = last.or(cached.purged);
+                cached.terms.truncate(from);
             }
         }
         durable(|done| self.store.truncate_from(from, done)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        {
+        let mark = {
             let mut cached = self.cached();
+            // A snapshot's entry may count as committed before the log has been purged up to it.
+            let is_here = |id: &LogId| cached.last.is_some_and(|last| id.index <= last.index);
+            let committed = cached.committed.filter(is_here).max(cached.purged);
             cached.purged = Some(upto);
             if cached.last.is_none_or(|last| last.index <= upto.index) {
                 cached.last = Some(upto);
             }
-        }
+            cached.terms.purge(upto, committed)
+        };
         // Nothing waits for a purge: what it leaves behind is purged again after a restart.
-        self.store.purge_to(upto.index, codec::encode(&upto).to_vec(), Box::new(|_| ()));
+        self.store.purge_to(upto.index, mark, Box::new(|_| ()));
         Ok(())
     }
 }

@@ -28,11 +28,15 @@ use super::types::{
     Entry, LogId, Membership, Replies, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use crate::runtime::{self, watch};
-use crate::store::{AllRows, Pin, Pins, Row, RowChange, StateStore};
+use crate::store::{Pin, Pins, Row, RowChange, StateStore};
 
 /// How many ready entries are applied before their answers leave. Bounds the time for which the
 /// first of them waits for the last.
 const APPLY_RUN_MAX: usize = 64;
+/// A run also ends after the entry that brings it to so many changes, or bytes of them. The store cannot split
+/// a run, and its batches must be short.
+const APPLY_CHANGES_MAX: usize = 2048;
+const APPLY_BYTES_MAX: usize = 1 << 20;
 /// Digests are remembered at multiples of this index, so that nodes remember the same ones.
 const DIGEST_EVERY: u64 = 256;
 /// How many digests are remembered.
@@ -188,6 +192,52 @@ impl StateMachine {
         Arc::clone(&self.applied)
     }
 
+    /// Applies the first entries of a run, stores and publishes the result, and answers them.
+    async fn apply_run(
+        &self,
+        run: &mut std::vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
+    ) -> io::Result<()> {
+        let mut state = self.applied.state();
+        let (mut changes, mut bodies, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut answers = Vec::with_capacity(run.len());
+        for item in run {
+            let (entry, responder) = item?;
+            let applied = apply_entry(&mut state, &entry)?;
+            let values = applied.changes.iter().filter_map(|change| change.value.as_deref());
+            let of_bodies = applied.bodies.iter().filter_map(|body| body.bytes.as_deref());
+            bytes += values.chain(of_bodies).map(<[u8]>::len).sum::<usize>();
+            changes.extend(applied.changes);
+            bodies.extend(applied.bodies.into_iter().map(|body| (body.hash.0, body.bytes)));
+            answers.push((responder, Replies(applied.responses)));
+            self.applied.remember_digest(&state);
+            if changes.len() >= APPLY_CHANGES_MAX || bytes >= APPLY_BYTES_MAX {
+                break;
+            }
+        }
+        let header = state.header_row();
+        let index = applied_index(&state);
+        let row = |change: &Change| RowChange {
+            key: change.key.clone(),
+            value: change.value.clone(),
+            is_new: change.is_new,
+        };
+        let rows = changes.iter().map(row).collect();
+        // Nobody else writes, so that what is not full now does not block; moving the thread's
+        // other tasks elsewhere costs more than most writes.
+        if self.store.is_full() {
+            runtime::in_place(|| self.store.write(rows, bodies, header, index)).await?;
+        } else {
+            self.store.write(rows, bodies, header, index)?;
+        }
+        self.applied.publish(state, changes);
+        for (responder, replies) in answers {
+            if let Some(responder) = responder {
+                responder.send(replies);
+            }
+        }
+        Ok(())
+    }
+
     /// The state as it is now.
     fn image(&self) -> Image {
         let (state, pin) = self.applied.pinned();
@@ -210,40 +260,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut runs = entries.ready_chunks(APPLY_RUN_MAX);
         while let Some(run) = runs.next().await {
-            let mut state = self.applied.state();
-            let (mut changes, mut bodies) = (Vec::new(), Vec::new());
-            let mut answers = Vec::with_capacity(run.len());
-            for item in run {
-                let (entry, responder) = item?;
-                let applied = apply_entry(&mut state, &entry)?;
-                changes.extend(applied.changes);
-                bodies.extend(applied.bodies.into_iter().map(|body| (body.hash.0, body.bytes)));
-                answers.push((responder, Replies(applied.responses)));
-                self.applied.remember_digest(&state);
-            }
-            let header = state.header_row();
-            let index = applied_index(&state);
-            let row = |change: &Change| RowChange {
-                key: change.key.clone(),
-                value: change.value.clone(),
-                is_new: change.is_new,
-            };
-            let rows = changes.iter().map(row).collect();
-            // Nobody else writes, so that what is not full now does not block; moving the thread's
-            // other tasks elsewhere costs more than most writes.
-            if self.store.is_full() {
-                runtime::in_place(|| self.store.write(rows, bodies, header, index)).await?;
-            } else {
-                self.store.write(rows, bodies, header, index)?;
-            }
-            if self.store.wants_rows() {
-                self.store.take_rows(all_rows(state.clone()));
-            }
-            self.applied.publish(state, changes);
-            for (responder, replies) in answers {
-                if let Some(responder) = responder {
-                    responder.send(replies);
-                }
+            let mut run = run.into_iter();
+            while run.len() > 0 {
+                self.apply_run(&mut run).await?;
             }
         }
         Ok(())
@@ -276,15 +295,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let meta = snapshot_meta(image.state())?;
         Ok(meta.last_log_id.is_some().then_some(Snapshot { meta, snapshot: image }))
     }
-}
-
-/// All rows of a state, the header row among them.
-fn all_rows(state: State) -> AllRows {
-    Box::new(move |each| {
-        let (key, value) = state.header_row();
-        each(&key, &value)?;
-        state.rows().try_for_each(|(key, value)| each(key, value))
-    })
 }
 
 pub(crate) fn apply_entry(

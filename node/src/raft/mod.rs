@@ -3,6 +3,7 @@
 pub(crate) mod appends;
 pub(crate) mod candidacy;
 pub(crate) mod codec;
+pub(crate) mod committed;
 pub(crate) mod convert;
 pub(crate) mod distances;
 pub(crate) mod followed;
@@ -21,10 +22,12 @@ pub(crate) mod network;
 pub(crate) mod notices;
 pub(crate) mod outbox;
 pub(crate) mod peer;
+pub(crate) mod repair;
 mod replication;
 pub(crate) mod reports;
 pub(crate) mod roster;
 #[cfg(all(test, not(feature = "sim")))]
 mod suite;
+mod terms;
 pub(crate) mod transfers;
 pub(crate) mod types;

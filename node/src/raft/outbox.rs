@@ -18,14 +18,15 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend};
 
-use super::appends::{Answer, Append, Target};
+use super::appends::{Answer, Append, Appends, Target};
 use super::heartbeats::Heartbeats;
 use super::image::Image;
+use super::log::Log;
 use super::network::{Peers, Way};
 use super::notices::Notices;
 use super::peer::SnapshotCounters;
 use super::replication::Replication;
-use super::types::{Member, Snapshot, TypeConfig, Vote};
+use super::types::{LogId, Member, Snapshot, TypeConfig, Vote};
 use crate::runtime::{self, LATE_VOTE_MAX, Pace};
 
 type Failure = RPCError<TypeConfig>;
@@ -33,6 +34,7 @@ type Failure = RPCError<TypeConfig>;
 /// Makes one [`Outbox`] for each node and purpose.
 #[derive(Clone)]
 pub(crate) struct Factory {
+    pub(crate) log: Log,
     pub(crate) peers: Peers,
     pub(crate) counters: Arc<SnapshotCounters>,
     pub(crate) pace: Arc<Pace>,
@@ -85,6 +87,20 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 impl Outbox {
     fn shared(&self) -> Way {
         self.node.peers.shared_way(self.target)
+    }
+
+    /// Names the changes of term that a snapshot hides, so that a node with another history stops before it loses it.
+    async fn name_terms(&mut self, vote: Vote, leader_commit: Option<LogId>) -> Result<(), String> {
+        let ids = self.node.log.purged_terms();
+        let roster = Arc::clone(self.node.peers.roster());
+        let target = Target { id: self.target, way: self.way.clone(), roster };
+        let mut appends = Appends::open(&target, ids.len().max(1));
+        for prev_log_id in ids.into_iter().map(Some) {
+            appends.send(Append { vote, prev_log_id, leader_commit, entries: Vec::new() })?;
+        }
+        // After the first entry that the node lacks, it has committed nothing.
+        while !appends.is_idle() && appends.answer().await?.1.is_ok() {}
+        Ok(())
     }
 
     async fn append(
@@ -174,16 +190,20 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let (began, target, counters) = (runtime::now(), self.target, &self.node.counters);
+        let (began, target, counters) = (runtime::now(), self.target, self.node.counters.clone());
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         counters.sent.fetch_add(1, Ordering::Relaxed);
         let _under_way = counters.transfers.begin(target, index);
         self.node.peers.roster().followed.entries(target, vote.leader_id.term, None);
         let rows = snapshot.snapshot.state().len();
         tracing::info!(index, rows, "sending n{target} a snapshot");
+        let send = async {
+            self.name_terms(vote, snapshot.meta.last_log_id).await?;
+            self.way.install_snapshot(vote, snapshot).await
+        };
         let vote = runtime::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            sent = self.way.install_snapshot(vote, snapshot) => sent,
+            sent = send => sent,
         };
         let vote = vote.map_err(|cause| Unreachable::new(&AnyError::error(cause)))?;
         tracing::info!(index, took = ?began.elapsed(), "n{target} has installed the snapshot");

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicU64;
 
 use super::transfers::Transfers;
+use crate::lives::Fork;
 
 /// Who this process is, as it tells its peers.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +17,10 @@ pub(crate) struct Own {
     pub(crate) starts: u64,
     /// Where other nodes reach it, host:port.
     pub(crate) peer_endpoint: String,
+    /// Tells the data directory from every copy of it.
+    pub(crate) ticket: u64,
+    /// The fork that began its cluster.
+    pub(crate) fork: Option<Fork>,
 }
 
 /// Why a call to another node failed.

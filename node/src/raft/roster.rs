@@ -12,11 +12,14 @@
 //!   directory that was put back to an earlier state is noticed, as long as one of those who counted on
 //!   it can be asked.
 //! - A node that hears that it has forgotten something believes it, and stops for good.
+//! - A node in doubt leaves no trace and accuses nobody, so trying a copy does not harm the originals.
 //!
 //! What nobody can see is a disk that was put back in place while those who heard from the node are
 //! away (docs/operations.md).
 
+mod forks;
 mod keys;
+mod memory;
 mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +27,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use holdfast_machine::level;
-#[cfg(feature = "sim")]
-use holdfast_machine::plant::{self, Plant};
 use holdfast_proto::peer;
 
 use super::candidacy::Candidacy;
@@ -34,8 +35,11 @@ use super::followed::Followed;
 use super::machine::{Applied, snapshot_meta};
 use super::peer::Own;
 use super::types::Member;
+use crate::lives::Had;
 use crate::runtime::watch;
-use crate::store::{DataDir, HeardOf};
+use crate::store::DataDir;
+pub(crate) use memory::Start;
+use memory::forgotten;
 
 /// How many endpoints are remembered for a member beside the one that the membership records.
 const ELSEWHERE_MAX: usize = 3;
@@ -51,6 +55,8 @@ pub(crate) struct Roster {
     vouched: Mutex<keys::Vouched>,
     /// How far the log went when this process opened it.
     began_at: OnceLock<peer::Progress>,
+    /// How far the log is synced, while this node leads.
+    synced: OnceLock<memory::Synced>,
     /// The applied state, which says who was removed.
     applied: OnceLock<Arc<Applied>>,
     /// Whether all members read level 2, and who names no target is refused.
@@ -66,6 +72,7 @@ pub(crate) struct Roster {
     pub(crate) followed: Followed,
     pub(crate) distances: Distances,
     pub(crate) candidacy: Candidacy,
+    pub(crate) forks: forks::Forks,
 }
 
 /// How far this node trusts its own memory; `standing` says why.
@@ -75,14 +82,18 @@ pub(crate) enum Trust {
     None,
     /// It stores what a leader sends.
     Follows,
-    /// It votes.
+    /// It votes, but does not stand for election: it lacks the first state of its fork.
+    Votes,
+    /// It votes, and stands for election.
     Full,
 }
 
 /// What a call between nodes asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asks {
-    /// A vote, or to stand for election.
+    /// To stand for election.
+    Stand,
+    /// A vote.
     Vote,
     /// To store entries or a state.
     Store,
@@ -96,8 +107,8 @@ struct Known {
     member: Member,
     /// Where it was met or is said to be, the newest first.
     elsewhere: Vec<String>,
-    /// The entries that it has acknowledged to this process, and the nonce of the start that did so last.
-    acknowledged: Option<(peer::Progress, u64)>,
+    /// What it has told this process that it has on disk, as a follower or as the leader.
+    had: Option<Had>,
 }
 
 /// Who calls, and whom it means.
@@ -106,7 +117,7 @@ pub(crate) struct Caller {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,
     pub(crate) incarnation: u64,
-    /// Its number is 0 in releases that do not count their starts.
+    /// Its number is 0 from a node in doubt, and in releases that do not count their starts.
     pub(crate) start: Start,
     /// Node and incarnation; none from releases that name no target.
     pub(crate) to: Option<(u64, u64)>,
@@ -162,6 +173,10 @@ pub(crate) enum Stranger {
     OldRelease { node: u64 },
     #[error("n{node} is starting")]
     Starting { node: u64 },
+    #[error("n{node} runs on a moved directory, and does not take part yet")]
+    InDoubt { node: u64 },
+    #[error("n{node} knows that this node has lost data")]
+    Witness { node: u64 },
 }
 
 impl Roster {
@@ -173,6 +188,7 @@ impl Roster {
             unlisted: Mutex::default(),
             vouched: Mutex::default(),
             began_at: OnceLock::new(),
+            synced: OnceLock::new(),
             applied: OnceLock::new(),
             is_strict: AtomicBool::new(false),
             successor: OnceLock::new(),
@@ -182,6 +198,7 @@ impl Roster {
             followed: Followed::default(),
             distances: Distances::default(),
             candidacy: Candidacy::default(),
+            forks: forks::Forks::default(),
         }
     }
 
@@ -215,9 +232,18 @@ impl Roster {
         self.set_trust(Trust::None);
     }
 
+    pub(crate) fn trust(&self) -> Trust {
+        *self.trust.read().expect("no code panics while it holds this lock")
+    }
+
     /// Whether this node may vote, and stand for election.
     pub(crate) fn is_trusted(&self) -> bool {
-        *self.trust.read().expect("no code panics while it holds this lock") == Trust::Full
+        self.trust() == Trust::Full
+    }
+
+    /// Whether this node may not vote.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        matches!(self.trust(), Trust::None | Trust::Follows)
     }
 
     pub(crate) fn is_strict(&self) -> bool {
@@ -279,6 +305,7 @@ impl Roster {
 
     /// Remembers who has answered at an endpoint where a member was expected, whoever that is.
     pub(crate) fn meet(&self, expected: u64, endpoint: &str, answer: &peer::HelloResponse) {
+        self.note_invitation(&answer.fork);
         if answer.cluster_id == self.own.cluster_id {
             self.note_endpoint(answer.node_id, answer.incarnation, endpoint);
         }
@@ -302,7 +329,8 @@ impl Roster {
             ),
             // Every node that joins is met like this, and every one that starts again.
             Stranger::Newcomer { .. } => tracing::info!("{text}; its answers are ignored"),
-            Stranger::Starting { .. } => tracing::debug!("{text}"),
+            Stranger::InDoubt { .. } => tracing::info!("{text}"),
+            Stranger::Starting { .. } | Stranger::Witness { .. } => tracing::debug!("{text}"),
             Stranger::OtherNode { .. }
             | Stranger::OtherCluster { .. }
             | Stranger::OtherDirectory { .. }
@@ -327,15 +355,6 @@ impl Roster {
         known.elsewhere.truncate(ELSEWHERE_MAX);
     }
 
-    /// Remembers what a member has acknowledged to this node as leader of a term.
-    pub(crate) fn note_acknowledged(&self, id: u64, acknowledged: peer::Progress) {
-        let mut known = self.write();
-        let Some(known) = known.get_mut(&id) else { return };
-        if known.acknowledged.is_none_or(|(before, _)| goes_to(before) < goes_to(acknowledged)) {
-            known.acknowledged = Some((acknowledged, self.nonce(id).unwrap_or(0)));
-        }
-    }
-
     /// How this node greets another one, of which it may know something.
     pub(crate) fn greeting(&self, to: Option<u64>) -> peer::HelloRequest {
         let own = self.own.clone();
@@ -344,10 +363,11 @@ impl Roster {
             node_id: own.node_id,
             incarnation: own.incarnation,
             nonce: own.nonce,
-            starts: own.starts,
+            starts: self.start().starts,
             peer_endpoint: own.peer_endpoint,
         };
-        peer::HelloRequest { from: Some(from), heard: to.and_then(|to| self.heard(to)) }
+        let heard = to.and_then(|to| self.testimony(to));
+        peer::HelloRequest { from: Some(from), heard, fork: self.invitation() }
     }
 
     /// What this node answers to a greeting.
@@ -374,12 +394,14 @@ impl Roster {
             nonce: self.own.nonce,
             level: level::KNOWN,
             starts: self.own.starts,
-            began_at: self.began_at.get().cloned(),
-            heard: if is_ours { self.heard(from.node_id) } else { None },
+            began_at: self.began_at.get().copied().filter(|_| self.trust() != Trust::None),
+            heard: if is_ours { self.testimony(from.node_id) } else { None },
             members,
             removed: is_ours && self.removed().contains(&from.node_id),
             removed_ids: self.removed().into_iter().filter(|_| is_ours).collect(),
             key: String::new(),
+            standing: Some(peer::Standing { in_doubt: self.is_in_doubt(), ..Default::default() }),
+            fork: self.invitation(),
         }
     }
 
@@ -406,8 +428,23 @@ impl Roster {
                 false => Ok(()),
             };
         }
+        answer.members.iter().for_each(|member| self.note_elsewhere(member));
+        let is_in_doubt = answer.standing.as_ref().is_some_and(|standing| standing.in_doubt);
+        if is_in_doubt {
+            self.forks.met_copy();
+        }
         if answer.began_at.is_none() {
-            return Err(Stranger::Starting { node: meant });
+            let node = meant;
+            return Err(if is_in_doubt {
+                Stranger::InDoubt { node }
+            } else {
+                Stranger::Starting { node }
+            });
+        }
+        // Before any call: a leader whose disk went back must not get this member's vote, or cut its log.
+        if let Some(lost) = self.loss_in_answer(answer) {
+            self.forget(&lost);
+            return Err(Stranger::Witness { node: meant });
         }
         let now = Start { starts: answer.starts, nonce: answer.nonce };
         let heard = self.heard(meant);
@@ -416,9 +453,6 @@ impl Roster {
         }
         self.hear(meant, answer.incarnation, now);
         self.note_endpoint(meant, answer.incarnation, &endpoint);
-        for member in &answer.members {
-            self.note_elsewhere(member);
-        }
         Ok(())
     }
 
@@ -441,12 +475,14 @@ impl Roster {
     /// them all.
     pub(crate) fn admit(&self, caller: &Caller, asks: Asks, leads: bool) -> Result<(), Unwelcome> {
         let own = self.own.node_id;
-        let trust = *self.trust.read().expect("no code panics while it holds this lock");
-        match (asks, trust) {
-            (Asks::Vote, Trust::None | Trust::Follows) | (Asks::Store, Trust::None) => {
-                return Err(Unwelcome::InDoubt(own));
-            }
-            (Asks::Vote | Asks::Store | Asks::Other, _) => {}
+        let is_allowed = match asks {
+            Asks::Stand => self.is_trusted(),
+            Asks::Vote => !self.is_in_doubt(),
+            Asks::Store => self.trust() != Trust::None,
+            Asks::Other => true,
+        };
+        if !is_allowed {
+            return Err(Unwelcome::InDoubt(own));
         }
         match caller.to {
             Some((meant, _)) if meant != own => Err(Unwelcome::NotMeant { own, meant }),
@@ -489,56 +525,6 @@ impl Roster {
         }
     }
 
-    /// What this node has forgotten, as somebody else knows it; none if nothing.
-    pub(crate) fn own_loss(&self, heard: Option<&peer::Heard>) -> Option<String> {
-        let heard = heard.filter(|heard| heard.incarnation == self.own.incarnation)?;
-        let now = Start { starts: self.own.starts, nonce: self.own.nonce };
-        forgotten(now, self.began_at.get().copied(), heard)
-    }
-
-    /// The nonce of a member's newest start that this node has heard of.
-    pub(crate) fn nonce(&self, id: u64) -> Option<u64> {
-        self.dir.heard(id).map(|heard| heard.nonce)
-    }
-
-    /// Returns once some member has started anew.
-    pub(crate) async fn renewed(&self) {
-        let mut renewed = self.renewed.subscribe();
-        if renewed.changed().await.is_err() {
-            // The roster is gone, and whoever waits with it.
-            std::future::pending::<()>().await;
-        }
-    }
-
-    /// Remembers a new start of a member, durably. Blocks for the disk.
-    pub(crate) fn hear(&self, id: u64, incarnation: u64, start: Start) {
-        let Start { starts, nonce } = start;
-        let heard = HeardOf { incarnation, starts, nonce };
-        if self.dir.heard(id) == Some(heard) {
-            return;
-        }
-        // A failed write stops the node by the fault of its directory.
-        if let Err(error) = self.dir.hear(id, heard) {
-            tracing::error!("cannot record the start of n{id}: {error}");
-        }
-        self.renewed.send_modify(|renewed| *renewed += 1);
-    }
-
-    /// What this node knows from another one's own word; none of another directory's node.
-    fn heard(&self, id: u64) -> Option<peer::Heard> {
-        let known = self.read().get(&id).cloned();
-        let heard = self.dir.heard(id)?;
-        let is_it = known.as_ref().is_none_or(|k| k.member.incarnation == heard.incarnation);
-        let acknowledged = known.and_then(|known| known.acknowledged);
-        is_it.then(|| peer::Heard {
-            incarnation: heard.incarnation,
-            starts: heard.starts,
-            nonce: heard.nonce,
-            acknowledged: acknowledged.map(|(progress, _)| progress),
-            acknowledged_by: acknowledged.map_or(0, |(_, nonce)| nonce),
-        })
-    }
-
     /// A member is said to be somewhere: worth a try once it is not found where it was.
     fn note_elsewhere(&self, told: &peer::Whereabouts) {
         let mut known = self.write();
@@ -569,50 +555,6 @@ impl Roster {
     fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, Known>> {
         self.known.write().expect("no code panics while it holds this lock")
     }
-}
-
-/// One start of a data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Start {
-    pub(crate) starts: u64,
-    pub(crate) nonce: u64,
-}
-
-/// What a directory lacks that its node was once heard to have.
-///
-/// A directory that was put back to an earlier state counts its starts from there, and so comes by a
-/// number that others have heard already. Within one start the log tells: under the leader of one term
-/// it only grows.
-fn forgotten(now: Start, began_at: Option<peer::Progress>, heard: &peer::Heard) -> Option<String> {
-    #[cfg(feature = "sim")]
-    if plant::is(Plant::ForgetfulGoesOn) {
-        return None;
-    }
-    if now.nonce != heard.nonce && now.starts <= heard.starts {
-        let (starts, known) = (now.starts, heard.starts);
-        return Some(format!(
-            "its data directory counts {starts} starts, but other nodes have seen start {known}: \
-             the directory was restored to an earlier state, or a copy of it was used"
-        ));
-    }
-    let (had, has) = (heard.acknowledged?, began_at?);
-    // A start can be heard of before its log is.
-    let is_less = now.nonce != heard.acknowledged_by && goes_to(has) < goes_to(had);
-    is_less.then(|| {
-        let index = |progress: peer::Progress| progress.last.map_or(0, |last| last.index);
-        format!(
-            "it acknowledged log entries up to {} in term {}, but its log ends at {} in term {}",
-            index(had),
-            had.term,
-            index(has),
-            has.term
-        )
-    })
-}
-
-/// In the order in which a log grows: under a newer leader it may have been cut.
-fn goes_to(progress: peer::Progress) -> (u64, Option<(u64, u64)>) {
-    (progress.term, progress.last.map(|last| (last.term, last.index)))
 }
 
 #[cfg(all(test, not(feature = "sim")))]

@@ -231,17 +231,28 @@ impl Way {
         let opened = async move {
             let leader = way.machine();
             let (sending, waiting) = mpsc::unbounded_channel();
+            let roster = Arc::clone(way.roster());
+            let Own { node_id, nonce, .. } = *roster.own();
             // As with hyper, appends are taken by a task of their own, also before the stream is open.
             runtime::spawn(async move {
                 while let Some(request) = requests.recv().await
-                    && sending.send((runtime::since_start(), request)).is_ok()
-                {}
+                    && let synced = roster.synced(request.vote.leader_id.term)
+                    && sending.send((runtime::since_start(), (request, synced))).is_ok()
+                {
+                }
             });
             let opened = way.call("append", Asks::Store, async move |node: Arc<Node>| {
                 let Peers { world, machine: own, .. } = &node.peers;
                 let arriving = way::carry_all(world, leader, *own, "append", waiting);
                 let (answering, answers) = pipe(world, *own, leader, "appended");
-                let mut answered = node.inbox.append(UnboundedReceiverStream::new(arriving));
+                let roster = Arc::clone(node.peers.roster());
+                let arriving =
+                    UnboundedReceiverStream::new(arriving).map(move |(request, last)| {
+                        let term = request.vote.leader_id.term;
+                        roster.note_had(node_id, nonce, peer::Progress { term, last });
+                        request
+                    });
+                let mut answered = node.inbox.append(arriving);
                 runtime::spawn(async move {
                     while let Some(Ok(answer)) = answered.next().await {
                         answering.put(answer);
@@ -283,7 +294,7 @@ impl Way {
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> Result<(), String> {
-        let called = self.call("transfer", Asks::Vote, async move |node: Arc<Node>| {
+        let called = self.call("transfer", Asks::Stand, async move |node: Arc<Node>| {
             let taken = node.raft.handle_transfer_leader(request).await;
             taken.map_err(|fatal| fatal.to_string())?.map_err(|refused| refused.to_string())
         });

@@ -14,7 +14,7 @@ use crate::runtime::{self, Instant};
 /// transfer of the largest state takes; a node that is slower than that must not fill the disk.
 const HOLD_MAX: Duration = Duration::from_secs(600);
 /// For how long the log is held for a node that no longer answers. A node restarts within this time.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// The transfers of one node.
 #[derive(Clone, Default)]

@@ -2,8 +2,12 @@
 //!
 //! Restore and recovery both found a new cluster of one node in an empty directory (`successor.rs`). The first
 //! takes its state from a backup, and the second from a directory that has survived (`survivor.rs`).
-//! All functions block.
+//! `replay.rs` applies its log, `losses.rs` has what damage has taken from it, and `owner.rs` keeps both kinds of
+//! directory usable when root runs the command. All functions block.
 
+mod losses;
+mod owner;
+mod replay;
 mod successor;
 mod survivor;
 
@@ -13,11 +17,13 @@ use std::path::Path;
 
 use holdfast_machine::State;
 
+pub use losses::{Losses, LostEntries, LostObject, Salvage};
 pub use successor::{Clock, Founded};
 pub use survivor::{Survey, Survivor};
 
 use crate::backup::{self, Head, Reader, damaged};
 use crate::serve::ServeError;
+use owner::Owner;
 use successor::{Origin, Target};
 
 /// Reads a backup and checks all its checksums, in constant memory.
@@ -36,23 +42,26 @@ pub fn check(file: &Path) -> Result<Head, ServeError> {
 pub fn restore(file: &Path, data_dir: &Path, clock: Clock) -> Result<(Head, Founded), ServeError> {
     let failed = |error| unreadable(file, &error);
     let (head, mut reader) = File::open(file).and_then(Reader::open).map_err(failed)?;
-    let target = Target::take(data_dir)?;
+    let founded = Target::fill(data_dir, Owner::of(data_dir), |target| {
+        let state = read_state(&head, &mut reader).map_err(failed)?;
+        let origin =
+            Origin { unix_ms: head.unix_ms, is_insecure: false, replaces: None, key: None };
+        target.found(state, origin, clock, |put| reader.bodies(put).map_err(failed))
+    })?;
+    Ok((head, founded))
+}
+
+fn read_state(head: &Head, reader: &mut Reader<File>) -> io::Result<State> {
     let mut rows = Vec::new();
-    reader.rows(|key, value| rows.push((key.into(), value.into()))).map_err(failed)?;
+    reader.rows(|key, value| rows.push((key.into(), value.into())))?;
     let state = State::from_rows(rows).map_err(|fault| {
         let is_newer = matches!(fault, holdfast_machine::Fault::UnknownLevel { .. });
-        failed(if is_newer {
-            io::Error::new(io::ErrorKind::Unsupported, fault)
-        } else {
-            damaged(fault)
-        })
+        if is_newer { io::Error::new(io::ErrorKind::Unsupported, fault) } else { damaged(fault) }
     })?;
-    if Head::of(&head.cluster_id, &state, head.unix_ms) != head {
-        return Err(failed(damaged("its state has another digest than its head")));
+    if Head::of(&head.cluster_id, &state, head.unix_ms) != *head {
+        return Err(damaged("its state has another digest than its head"));
     }
-    let origin = Origin { unix_ms: head.unix_ms, is_insecure: false, replaces: None, key: None };
-    let founded = target.found(state, origin, clock, |put| reader.bodies(put).map_err(failed))?;
-    Ok((head, founded))
+    Ok(state)
 }
 
 fn unreadable(file: &Path, error: &io::Error) -> ServeError {

@@ -15,6 +15,7 @@ use std::{fs, io};
 use holdfast_machine::{State, Succession, objects, trust};
 use uuid::{Builder, Uuid};
 
+use super::owner::Owner;
 use crate::raft::codec;
 use crate::raft::machine::snapshot_meta;
 use crate::raft::types::{Member, Membership, Vote};
@@ -42,6 +43,10 @@ pub struct Founded {
     pub data_dir: PathBuf,
     /// Whether it has the CA and the credentials of the old cluster.
     pub is_secured: bool,
+    /// The names of those credentials.
+    pub credentials: Vec<String>,
+    /// The id of the user who owns its files.
+    pub user: u32,
 }
 
 /// What to do if the data was written at a later time than the clock of this machine shows.
@@ -72,13 +77,24 @@ pub(super) type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 pub(super) struct Target(DataDir);
 
 impl Target {
-    pub(super) fn take(path: &Path) -> Result<Target, ServeError> {
+    /// Takes the directory for `work`, and then gives it to `owner`, also if `work` fails.
+    pub(super) fn fill(
+        path: &Path,
+        owner: Option<Owner>,
+        work: impl FnOnce(Target) -> Result<Founded, ServeError>,
+    ) -> Result<Founded, ServeError> {
         // Before opening, which writes there; and again under its lock.
         check_empty(path)?;
+        let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
+        let parents: Vec<&Path> = path.ancestors().skip(1).take_while(is_missing).collect();
         let dir = DataDir::open(path, Arc::new(|_: &str| {}))?;
         check_empty(path)?;
         dir.check_place(false)?;
-        Ok(Target(dir))
+        let founded = work(Target(dir));
+        let Some(owner) = owner else { return founded };
+        let given = parents.into_iter().chain([path]).try_for_each(|dir| owner.give_dir(dir));
+        let given = given.and_then(|()| owner.give_files(path));
+        founded.and_then(|founded| given.map(|()| Founded { user: owner.user(), ..founded }))
     }
 
     /// Founds the cluster. `bodies` has to put every body of the old state.
@@ -108,6 +124,7 @@ impl Target {
         if let Some(broken) = state.audit().map_err(|fault| inconsistent(&fault))?.first() {
             return Err(inconsistent(broken));
         }
+        let credentials = trust::credentials(&state).map_err(|fault| inconsistent(&fault))?;
         let (store, _) = StateStore::open(dir)?;
         let mut building = store.build().map_err(failed)?;
         self.take_bodies(&state, &mut building, bodies)?;
@@ -121,8 +138,14 @@ impl Target {
             incarnation,
             place: Place::default(),
         })?;
-        let (cluster_id, revision) = (cluster_id.to_string(), state.header().revision);
-        Ok(Founded { cluster_id, revision, data_dir: dir.path().to_owned(), is_secured })
+        Ok(Founded {
+            cluster_id: cluster_id.to_string(),
+            revision: state.header().revision,
+            data_dir: dir.path().to_owned(),
+            is_secured,
+            credentials: credentials.into_iter().map(|credential| credential.name).collect(),
+            user: rustix::process::geteuid().as_raw(),
+        })
     }
 
     /// Writes TRUST, and returns the fingerprint for the member's row. The admin's file may be lost with the old

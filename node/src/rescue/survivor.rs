@@ -2,6 +2,9 @@
 //!
 //! Its state is the stored one with the *whole* log applied, in memory only. A node does not know which of its
 //! last entries a majority had, and each of them may have been acknowledged.
+//!
+//! Invariant: damage in the log or in a body is recorded in the survey, and nothing is given up for it unless the
+//! caller's [`Salvage`] allows that.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,21 +12,17 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use holdfast_machine::{State, objects};
-use openraft::EntryPayload;
 use uuid::Uuid;
 
+use super::losses::{Losses, Salvage};
+use super::owner::Owner;
+use super::replay::Replayed;
 use super::successor::{Clock, Founded, Origin, Target};
 use crate::backup::{self, Head};
-use crate::raft::codec;
-use crate::raft::machine::{apply_entry, snapshot_meta};
+use crate::raft::machine::snapshot_meta;
 use crate::runtime;
 use crate::serve::{RECOVERED_AS, ServeError};
-use crate::store::{DataDir, Hash, LogStart, LogStore, Network, StateStore};
-
-/// How much of the log is read at a time, in bytes.
-const READ_BYTES_MAX: u64 = 1 << 20;
-/// How many of the last entries are searched for a time. Those of elections and members have none.
-const DATED_WITHIN: u64 = 64;
+use crate::store::{DataDir, DirError, Hash, Network, StateStore};
 
 /// How far a directory goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +46,8 @@ pub struct Survey {
     pub members: BTreeMap<u64, String>,
     /// The cluster that was recovered from this directory, if there is one.
     pub recovered_as: Option<String>,
+    /// What damage has taken from it.
+    pub losses: Losses,
 }
 
 impl Survey {
@@ -65,20 +66,18 @@ pub struct Survivor {
     survey: Survey,
 }
 
-struct Replayed {
-    state: State,
-    /// The bodies that are only in the log.
-    bodies: BTreeMap<Hash, Arc<[u8]>>,
-    unix_ms: Option<u64>,
-}
-
 impl Survivor {
-    /// Opens a directory, or a copy of one. A directory of an older release is migrated, as at a start.
+    /// Opens a directory, or a copy of one, for `work`. It reads every body once. A directory of an older release
+    /// is migrated, as at a start.
     ///
     /// # Errors
-    /// `data-dir-in-use` while its node runs, `no-cluster-here`, or the errors of a damaged directory.
-    pub fn open(path: &Path) -> Result<Survivor, ServeError> {
-        Survivor::of(lock(path)?, path)
+    /// `data-dir-in-use` while its node runs, `no-cluster-here`, `store-damaged` if its stored state cannot be
+    /// read, or those of `work`.
+    pub fn open<T>(
+        path: &Path,
+        work: impl FnOnce(Survivor) -> Result<T, ServeError>,
+    ) -> Result<T, ServeError> {
+        keep_owner(path, || work(Survivor::of(lock(path)?, path)?))
     }
 
     /// As [`Survivor::open`], but a directory of an older release stays usable by that release: it is copied to
@@ -86,7 +85,15 @@ impl Survivor {
     ///
     /// # Errors
     /// As [`Survivor::open`]; `local-files` if the copy cannot be made.
-    pub fn read(
+    pub fn read<T>(
+        path: &Path,
+        scratch: impl FnOnce() -> io::Result<PathBuf>,
+        work: impl FnOnce(Survivor) -> Result<T, ServeError>,
+    ) -> Result<T, ServeError> {
+        keep_owner(path, || work(Survivor::unmigrated(path, scratch)?))
+    }
+
+    fn unmigrated(
         path: &Path,
         scratch: impl FnOnce() -> io::Result<PathBuf>,
     ) -> Result<Survivor, ServeError> {
@@ -111,11 +118,12 @@ impl Survivor {
         let identity = dir.identity().ok_or_else(empty)?;
         let cluster_id = Uuid::from_bytes(identity.cluster_id.ok_or_else(empty)?);
         let (store, rows) = StateStore::open(&dir)?;
-        let (log, start) = LogStore::open(&dir, store.synced_index())?;
         let state = if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) };
-        let replayed =
-            state.map_err(io::Error::other).and_then(|state| replay(state, &log, &start));
-        let replayed = replayed.map_err(|error| damaged(path, &error))?;
+        let state = state.map_err(|fault| damaged(path, &fault))?;
+        let (replayed, lost_entries) = Replayed::of(state, &dir, |error| damaged(path, &error))?;
+        let losses =
+            Losses::find(&replayed.state, lost_entries, |hash| replayed.body(&store, hash))
+                .map_err(|error| damaged(path, &error))?;
         let meta = snapshot_meta(&replayed.state).map_err(|error| damaged(path, &error))?;
         let last = meta.last_log_id.ok_or_else(empty)?;
         let members = meta.last_membership.nodes();
@@ -129,6 +137,7 @@ impl Survivor {
             unix_ms: replayed.unix_ms,
             members: members.map(|(id, member)| (*id, member.client_endpoint.clone())).collect(),
             recovered_as: dir.forgot().and_then(|why| Some(why.strip_prefix(RECOVERED_AS)?.into())),
+            losses,
         };
         Ok(Survivor { dir, cluster_id, store, replayed, survey })
     }
@@ -138,10 +147,33 @@ impl Survivor {
         &self.survey
     }
 
-    /// Writes a backup. `emit` gets the next bytes of the file, and how many bytes of how many are done.
+    /// Adds its intact copies of the bodies that another directory has lost.
+    pub fn lend(&self, losses: &Losses, salvage: &mut Salvage) {
+        // It may have lost the body too, or never have had it.
+        let copy = |hash: &Hash| Some((*hash, self.body(hash).ok()?));
+        salvage.spares.extend(losses.bodies.iter().filter_map(copy));
+    }
+
+    /// Takes the bodies that other directories have lent, and gives up what is still damaged. Returns what was
+    /// given up.
     ///
     /// # Errors
-    /// Those of `emit`; `InvalidData` if a body is damaged.
+    /// `store-damaged` if something is lost and `salvage` does not allow that.
+    pub fn salvage(&mut self, salvage: Salvage) -> Result<Losses, ServeError> {
+        let (path, state) = (&self.survey.data_dir, &mut self.replayed.state);
+        let losses = self.survey.losses.accept(path, &salvage)?;
+        if !losses.bodies.is_empty() {
+            losses.remove_from(state).map_err(|fault| damaged(path, &fault))?;
+        }
+        self.replayed.bodies.extend(salvage.spares);
+        Ok(losses)
+    }
+
+    /// Writes a backup, after [`Survivor::salvage`]. `emit` gets the next bytes of the file, and how many bytes of
+    /// how many are done.
+    ///
+    /// # Errors
+    /// Those of `emit`; `InvalidData` if a body has been damaged since the survey.
     pub fn backup(
         &self,
         mut emit: impl FnMut(&[u8], u64, u64) -> io::Result<()>,
@@ -153,8 +185,8 @@ impl Survivor {
         backup::write(&head, state, |hash| self.body(hash), &mut emit)
     }
 
-    /// Founds the cluster that replaces this one, in an empty directory. No node starts in the old directory
-    /// again, but its data stays.
+    /// Founds the cluster that replaces this one in an empty directory, after [`Survivor::salvage`]. No node starts
+    /// in the old directory again, but its data stays.
     ///
     /// # Errors
     /// As [`restore`](super::restore).
@@ -171,18 +203,37 @@ impl Survivor {
             replaces: Some(self.cluster_id),
             key: trust.flatten().map(|trust| trust.key),
         };
-        let founded = Target::take(into)?.found(state.clone(), origin, clock, |put| {
-            objects::chunks(state)
-                .try_for_each(|chunk| put(&self.body(&chunk.map_err(io::Error::other)?.0.0)?))
-                .map_err(|error| damaged(self.dir.path(), &error))
+        let owner = Owner::of(into).or_else(|| owner(self.dir.path()));
+        let founded = Target::fill(into, owner, |target| {
+            target.found(state.clone(), origin, clock, |put| {
+                objects::chunks(state)
+                    .try_for_each(|chunk| put(&self.body(&chunk.map_err(io::Error::other)?.0.0)?))
+                    .map_err(|error| damaged(self.dir.path(), &error))
+            })
         })?;
         self.dir.set_forgot(&format!("{RECOVERED_AS}{}", founded.cluster_id))?;
         Ok(founded)
     }
 
     fn body(&self, hash: &Hash) -> io::Result<Arc<[u8]>> {
-        self.replayed.bodies.get(hash).cloned().map_or_else(|| self.store.body(hash), Ok)
+        self.replayed.body(&self.store, hash)
     }
+}
+
+/// Opening a directory writes to it, and its node must be able to start there afterwards.
+fn keep_owner<T>(
+    path: &Path,
+    work: impl FnOnce() -> Result<T, ServeError>,
+) -> Result<T, ServeError> {
+    let Some(owner) = owner(path) else { return work() };
+    let done = work();
+    let given = owner.give_files(path);
+    done.and_then(|done| given.map(|()| done))
+}
+
+/// The user of a directory's node. The directory itself may be the root of a volume, and belong to another.
+fn owner(path: &Path) -> Option<Owner> {
+    Owner::of(&path.join("IDENTITY"))
 }
 
 fn lock(path: &Path) -> Result<DataDir, ServeError> {
@@ -190,7 +241,16 @@ fn lock(path: &Path) -> Result<DataDir, ServeError> {
     if path.join("IDENTITY").try_exists().is_ok_and(|exists| !exists) {
         return Err(empty(path));
     }
-    Ok(DataDir::open(path, Arc::new(|_: &str| {}))?)
+    DataDir::open(path, Arc::new(|_: &str| {})).map_err(|error| {
+        if let DirError::BadIdentity { file, .. } = &error
+            && ["HEARD", "LIFE"].iter().any(|name| file.ends_with(name))
+        {
+            let help = "a backup or a recovery does not need that file: move it away and repeat the \
+                        command";
+            return ServeError::new(error.code(), error.to_string(), error.cause(), help);
+        }
+        error.into()
+    })
 }
 
 fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
@@ -207,45 +267,12 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn replay(state: State, log: &LogStore, start: &LogStart) -> io::Result<Replayed> {
-    let unapplied = state.header().applied.map_or(0, |at| at.index + 1);
-    if start.purged_index.is_some_and(|purged| purged >= unapplied) {
-        return Err(io::Error::other("entries are missing between its state and its log"));
-    }
-    let mut replayed = Replayed { state, bodies: BTreeMap::new(), unix_ms: None };
-    let end = start.last_index.map_or(0, |last| last + 1);
-    let dated_from = end.saturating_sub(DATED_WITHIN);
-    let mut next = unapplied.min(dated_from);
-    while next < end {
-        let records = log.read(next..end, READ_BYTES_MAX)?;
-        next = records.last().ok_or_else(|| io::Error::other("its log ends early"))?.0 + 1;
-        for (index, record) in records {
-            let entry = codec::decode_record(index, &record)?;
-            if index >= dated_from
-                && let EntryPayload::Normal(batch) = &entry.payload
-            {
-                let batch = holdfast_machine::Entry::decode(&batch.0).map_err(io::Error::other)?;
-                replayed.unix_ms = Some(batch.wall_ms);
-            }
-            if index >= unapplied {
-                for body in apply_entry(&mut replayed.state, &entry)?.bodies {
-                    match body.bytes {
-                        Some(bytes) => replayed.bodies.insert(body.hash.0, bytes),
-                        None => replayed.bodies.remove(&body.hash.0),
-                    };
-                }
-            }
-        }
-    }
-    Ok(replayed)
-}
-
 fn empty(path: &Path) -> ServeError {
     let what = format!("{} has no data of a cluster", path.display());
     ServeError::new("no-cluster-here", what, "", "name the data directory of a stopped node")
 }
 
-fn damaged(path: &Path, error: &io::Error) -> ServeError {
+fn damaged(path: &Path, error: &dyn ToString) -> ServeError {
     let what = format!("the data in {} cannot be used", path.display());
     let help = "use the directory of another node, or restore a backup";
     ServeError::new("store-damaged", what, error.to_string(), help)

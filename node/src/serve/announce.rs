@@ -58,6 +58,7 @@ fn refused(node: &Node, unfit: Unfit) -> ServeError {
     match unfit {
         Unfit::Replaced(by) => ServeError::replaced(&by),
         Unfit::Removed => ServeError::removed(),
+        Unfit::Copy(original) => ServeError::copy(&original),
         Unfit::Forgot(lost) => {
             node.has_forgotten(lost.clone());
             ServeError::outdated(&lost)

@@ -22,6 +22,7 @@ pub struct ServeError {
     what: String,
     cause: String,
     help: String,
+    asks_restart: bool,
 }
 
 impl ServeError {
@@ -32,7 +33,13 @@ impl ServeError {
         cause: impl Into<String>,
         help: impl Into<String>,
     ) -> ServeError {
-        ServeError { code, what: what.into(), cause: cause.into(), help: help.into() }
+        ServeError {
+            code,
+            what: what.into(),
+            cause: cause.into(),
+            help: help.into(),
+            asks_restart: false,
+        }
     }
 
     /// The runbook section, such as `data-dir-in-use`.
@@ -53,6 +60,17 @@ impl ServeError {
     /// What to do about it.
     pub fn help(&self) -> &str {
         &self.help
+    }
+
+    /// Whether the node goes on once it is started again, which [`restart`](crate::process::restart) does.
+    pub fn asks_restart(&self) -> bool {
+        self.asks_restart
+    }
+
+    pub(super) fn restart() -> ServeError {
+        let what = "this node has to start again to continue in its new cluster";
+        let help = "start it again with the same command";
+        ServeError { asks_restart: true, ..ServeError::new("node-fault", what, "", help) }
     }
 
     pub(super) fn invalid(invalid: &Invalid) -> ServeError {
@@ -91,6 +109,7 @@ impl ServeError {
             Unusable::Damaged(cause) => ServeError::damaged(&cause),
             Unusable::Unfit(Unfit::Replaced(by)) => ServeError::replaced(&by),
             Unusable::Unfit(Unfit::Removed) => ServeError::removed(),
+            Unusable::Unfit(Unfit::Copy(original)) => ServeError::copy(&original),
             Unusable::Unfit(Unfit::Forgot(lost)) => {
                 if let Err(error) = dir.set_forgot(&lost) {
                     tracing::error!("cannot record that this directory has lost data: {error}");
@@ -102,6 +121,14 @@ impl ServeError {
 
     /// Why a node has stopped by itself.
     pub(super) fn stopped(node: &Node, text: &str) -> ServeError {
+        if let Some(conflict) = node.inbox.committed.conflict() {
+            let what = "the leader lacks writes that this node has committed";
+            let help = "keep this data directory, which may have the only copy of them. To go on \
+                        without them, remove the node (holdfast members remove) and join a new one \
+                        with an empty data directory; to go back to them, stop all nodes and run \
+                        holdfast recover on this directory";
+            return ServeError::new("conflicting-history", what, conflict, help);
+        }
         match node.dir.forgot() {
             Some(lost) => ServeError::outdated(&lost),
             None => ServeError::fault(text),
@@ -115,8 +142,17 @@ impl ServeError {
         }
         let what = "this data directory lacks data that its node has acknowledged";
         let help = "remove the node (holdfast members remove), then join a new one with an empty \
-                    data directory; never start this directory again";
+                    data directory; never start this directory again. If the other nodes are no \
+                    majority: holdfast help no-quorum";
         ServeError::new("outdated-directory", what, lost, help)
+    }
+
+    pub(super) fn copy(original: &str) -> ServeError {
+        let what = "this data directory is a copy of one that is in use";
+        let cause = format!("the original is running at {original}");
+        let help = "stop the original first, or join with an empty directory; never run a copy beside \
+                    its original";
+        ServeError::new("copied-directory", what, cause, help)
     }
 
     pub(super) fn removed() -> ServeError {

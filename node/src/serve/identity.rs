@@ -11,9 +11,10 @@ use holdfast_proto::secrets::JoinLine;
 
 use super::error::MOUNTED;
 use super::join::Asking;
-use super::{Access, Endpoints, Protection, Ready, ServeError, others, protection, reach};
+use super::{Access, Endpoints, Protection, Ready, ServeError, fork, others, protection, reach};
 use crate::config::{Config, Start};
 use crate::grpc::door::Door;
+use crate::lives::Fork;
 use crate::raft::network::Dialer;
 use crate::raft::peer::Own;
 use crate::raft::types::Member;
@@ -33,7 +34,7 @@ pub(super) struct Established {
     /// The node as the only member of the cluster that it is to form, should that not have happened
     /// yet.
     pub(super) forms: Option<Member>,
-    /// Whether the directory is a copy of which the operator says that nothing else runs on one.
+    /// Whether the directory is a copy that the operator has allowed, and no cluster has accepted yet.
     pub(super) is_moved: bool,
     /// Client endpoints of members, as they were given.
     pub(super) others: Vec<String>,
@@ -54,11 +55,13 @@ impl Entry<'_> {
     pub(super) async fn establish(&self) -> Result<Established, ServeError> {
         let Entry { config, dir, endpoints, door, .. } = *self;
         let nonce = random();
-        let mut is_moved = false;
         let identity = match dir.identity() {
             Some(identity) => {
-                is_moved = check_place(dir, config.moved)?;
+                let is_moved = check_place(dir, config.moved)?;
                 check_node_id(config, &identity)?;
+                if is_moved {
+                    dir.set_copy()?;
+                }
                 identity
             }
             None => {
@@ -69,6 +72,9 @@ impl Entry<'_> {
         };
         door.introduce(identity.incarnation, nonce);
         let identity = self.enter(identity).await?;
+        let (starts, forking) = (dir.begin_life()?, dir.clone());
+        let identity = runtime::blocking(move || fork::complete(&forking, identity)).await?;
+        let is_moved = check_place(dir, config.moved)?;
         let security = door.security();
         let cluster_id = identity.cluster_id.expect("every way here has set it");
         let own = Own {
@@ -76,8 +82,10 @@ impl Entry<'_> {
             node_id: identity.node_id,
             incarnation: identity.incarnation,
             nonce,
-            starts: dir.begin_life()?,
+            starts,
             peer_endpoint: endpoints.peer.clone(),
+            ticket: dir.ticket()?,
+            fork: dir.fork(),
         };
         let forms = (config.start == Start::Form || dir.founds()).then(|| Member {
             peer_endpoint: endpoints.peer.clone(),
@@ -126,7 +134,9 @@ impl Entry<'_> {
 
     /// Whether the join line and the members belong to this directory's cluster.
     async fn check_cluster(&self, own: [u8; 16], members: &[String]) -> Result<(), ServeError> {
-        if self.line().is_some_and(|line| line.cluster_id != own) {
+        let text = |id| uuid::Uuid::from_bytes(id).to_string();
+        let own = text(own);
+        if self.line().is_some_and(|line| !Fork::are_kin(&text(line.cluster_id), &own)) {
             let what = "this directory belongs to another cluster than the join line";
             return Err(ServeError::new(
                 "foreign-cluster",
@@ -135,8 +145,7 @@ impl Entry<'_> {
                 "join with an empty --data-dir",
             ));
         }
-        let (plain, own) =
-            (dialer(Arc::new(Security::plain())), uuid::Uuid::from_bytes(own).to_string());
+        let plain = dialer(Arc::new(Security::plain()));
         let members: Vec<&str> = members
             .iter()
             .filter(|member| **member != self.endpoints.client)
@@ -166,7 +175,16 @@ fn dialer(security: Arc<Security>) -> Dialer {
 /// is not written down before the node has made sure that it lacks nothing.
 fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     match dir.check_place(false) {
-        Ok(()) => Ok(false),
+        Ok(()) if !dir.has_lost_heard() => Ok(false),
+        // A directory that has lost one file may have lost more.
+        Ok(()) if moved => Ok(true),
+        Ok(()) => Err(ServeError::new(
+            "bad-identity",
+            format!("{} is missing", dir.path().join("HEARD").display()),
+            "without it, this node cannot notice that another one runs on an old copy",
+            "start once with --moved; or remove the node from the cluster, and join a new one with an \
+             empty --data-dir",
+        )),
         Err(error) if moved && error.code() == "copied-directory" => Ok(true),
         Err(error) => Err(error.into()),
     }

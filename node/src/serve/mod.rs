@@ -12,6 +12,7 @@ mod accept;
 mod admin;
 mod announce;
 mod error;
+mod fork;
 mod found;
 mod handshake;
 mod http;
@@ -47,7 +48,7 @@ use crate::grpc::door::Door;
 use crate::leadership::Leader;
 use crate::node::Node;
 use crate::raft::network::{Dialer, Peers};
-use crate::raft::roster::Roster;
+use crate::raft::roster::{Roster, Trust};
 use crate::runtime::watch;
 use crate::store::{DataDir, sync};
 use crate::{disk_watch, runtime};
@@ -142,6 +143,10 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
             servers.abandon_clients();
             Some(error)
         }
+        error = fork::run(node) => {
+            servers.abandon_clients();
+            Some(error)
+        }
     };
     running.stop(servers).await;
     cause.map_or(Ok(()), Err)
@@ -154,6 +159,7 @@ fn open(config: &Config, on_fault: watch::Sender<Option<String>>) -> Result<Data
             on_fault.send_replace(Some(text.to_owned()));
         }),
     )?;
+    dir.make_private();
     if let Some(lost) = dir.forgot() {
         return Err(ServeError::outdated(&lost));
     }
@@ -215,12 +221,15 @@ impl Running {
         stop_reason: watch::Sender<Option<String>>,
     ) -> Result<Running, ServeError> {
         let roster = Roster::new(identity.own.clone(), dir.clone());
+        if identity.is_moved {
+            roster.set_trust(Trust::None);
+        }
         roster.vouch(door.security().trust(|trust| trust.members.clone()));
         let security = Arc::clone(door.security());
         let peers = Peers::new(roster, Dialer { security, source: config.peer_source_addr });
         door.belongs(peers.clone());
-        let (forms, is_moved) = (identity.forms.clone(), identity.is_moved);
-        let parts = Parts { config, dir: dir.clone(), peers, forms, is_moved, stop_reason };
+        let (forms, first_term) = (identity.forms.clone(), dir.first_term());
+        let parts = Parts { config, dir: dir.clone(), peers, forms, first_term, stop_reason };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
         // From the log: the roster and the applied state may not have the membership yet.
@@ -238,7 +247,7 @@ impl Running {
             node.has_forgotten(lost);
         }
         node.tasks.spawn(disk_watch::watch(Arc::clone(&node)));
-        node.alarms.follow_damage(&node.store, node.peers.own().node_id);
+        crate::grpc::mend::start(&node);
         Ok(Running { node })
     }
 
@@ -253,9 +262,13 @@ impl Running {
             tracing::warn!("cannot stop consensus: {error}");
         }
         let (log, store) = (node.log.clone(), node.store.clone());
+        let roster = Arc::clone(node.peers.roster());
         runtime::blocking(move || {
             store.shutdown();
             log.shutdown();
+            if let Err(error) = roster.save_logs() {
+                tracing::warn!("cannot write HEARD: {error}");
+            }
         })
         .await;
         tracing::info!("stopped");

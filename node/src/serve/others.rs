@@ -9,6 +9,7 @@ use tonic_types::StatusExt as _;
 
 use super::ServeError;
 use super::error::MOUNTED;
+use crate::lives::Fork;
 use crate::raft::network::{Dialer, Expected};
 use crate::runtime;
 
@@ -37,8 +38,9 @@ pub(super) async fn check_same(
         if succeeds(&other, own) {
             return Err(ServeError::replaced(&other));
         }
-        // A node of the replaced cluster stops when it meets this one.
-        if other != own && !succeeds(own, &other) {
+        // A node of the replaced cluster stops when it meets this one, and the nodes of a fork change
+        // over one by one.
+        if other != own && !Fork::are_kin(own, &other) {
             return Err(ServeError::new(
                 "foreign-cluster",
                 format!(

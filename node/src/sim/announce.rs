@@ -28,6 +28,7 @@ pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
         let news = match whereabouts::news(node, &client, &peer).await {
             Ok(news) => news,
             Err(Unfit::Removed | Unfit::Replaced(_)) => return Away::Removed,
+            Err(Unfit::Copy(endpoint)) => return Away::Copy(endpoint),
             Err(Unfit::Forgot(lost)) => {
                 node.has_forgotten(lost.clone());
                 return Away::Forgot(lost);

@@ -39,8 +39,6 @@ const STALL: Range<Duration> = Duration::from_millis(20)..Duration::from_millis(
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Key and value of a row.
 pub(crate) type Row = (Arc<[u8]>, Arc<[u8]>);
-pub(crate) type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
-pub(crate) type AllRows = Box<dyn FnOnce(&mut EachRow<'_>) -> io::Result<()> + Send>;
 /// A change of a row: its key, and its new value unless it was removed.
 pub(crate) struct RowChange {
     pub(crate) key: Arc<[u8]>,
@@ -361,8 +359,6 @@ struct OpenLog {
     /// Who waits for the next sync.
     waiting: Mutex<Vec<Done>>,
     urgent: Notify,
-    /// Of entries, since the log was opened.
-    appended_bytes: AtomicU64,
 }
 
 impl LogStore {
@@ -377,20 +373,18 @@ impl LogStore {
             image: Mutex::new(image),
             waiting: Mutex::default(),
             urgent: Notify::new(),
-            appended_bytes: AtomicU64::new(0),
         });
         runtime::spawn(Arc::clone(&open).write());
         Ok((LogStore(open), start))
     }
 
     pub(crate) fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
-        let bytes: usize = entries.iter().map(|(_, entry)| entry.len()).sum();
-        self.0.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.submit(Work::Append(entries), Some(done));
     }
 
-    pub(crate) fn appended_bytes(&self) -> u64 {
-        self.0.appended_bytes.load(Ordering::Relaxed)
+    pub(crate) fn bytes_in(&self, range: Range<u64>) -> u64 {
+        let image = self.0.image.lock().expect("no code panics while it holds this lock");
+        image.entries.range(range).map(|(_, entry)| entry.len() as u64).sum()
     }
 
     pub(crate) fn save_vote(&self, vote: Vec<u8>, done: Done) {
@@ -548,13 +542,6 @@ impl StateStore {
     pub(crate) fn is_full(&self) -> bool {
         false
     }
-
-    /// What is on this disk takes no more space than it needs.
-    pub(crate) fn wants_rows(&self) -> bool {
-        false
-    }
-
-    pub(crate) fn take_rows(&self, _rows: AllRows) {}
 
     /// Who reads which state; see `store`.
     pub(crate) fn pins(&self) -> &Pins {

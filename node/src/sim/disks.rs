@@ -93,3 +93,15 @@ impl World {
         })
     }
 }
+
+impl DataDir {
+    /// For messages only.
+    pub(crate) fn state_dir(&self) -> std::path::PathBuf {
+        "state".into()
+    }
+
+    /// Remembers what was heard of several nodes; see `store`.
+    pub(crate) fn hear_all(&self, heard: &[(u64, super::disk::HeardOf)]) -> std::io::Result<()> {
+        heard.iter().try_for_each(|(node, heard)| self.hear(*node, *heard))
+    }
+}

@@ -15,6 +15,7 @@ use crate::raft::distances::DIAL_TRIPS;
 use crate::raft::network::Peers;
 use crate::raft::roster::{Asks, Caller, Start, Unwelcome};
 use crate::runtime::{self, Host};
+use crate::standing;
 
 /// How long the process at a member's address may take to say who it is, as in `grpc::peer`.
 const HELLO_MAX: Duration = Duration::from_millis(300);
@@ -28,8 +29,8 @@ struct Inner {
     peers: Peers,
     /// There once it takes calls.
     node: OnceLock<Arc<Node>>,
-    /// The newest nonce of each member whose process was made sure of.
-    known: Mutex<BTreeMap<u64, u64>>,
+    /// The newest start of each member whose process was made sure of.
+    known: Mutex<BTreeMap<u64, Start>>,
 }
 
 impl Door {
@@ -58,7 +59,8 @@ impl Door {
 
     /// Answers a greeting, and takes note of who greets.
     pub(super) fn hello(&self, greeting: &peer::HelloRequest) -> peer::HelloResponse {
-        let answer = self.0.peers.roster().answer(greeting);
+        let mut answer = self.0.peers.roster().answer(greeting);
+        answer.standing = self.node().map(|node| standing::describe(node)).or(answer.standing);
         if let Some(from) = &greeting.from {
             self.met(from, greeting.heard.as_ref());
         }
@@ -108,8 +110,8 @@ impl Door {
     /// Makes sure that a new process of a member is no copy beside its original, and remembers it.
     async fn make_sure(&self, caller: &Caller) -> Result<(), Unwelcome> {
         let (peers, roster) = (&self.0.peers, self.0.peers.roster());
-        let (id, nonce) = (caller.node_id, caller.start.nonce);
-        if self.known().get(&id) == Some(&nonce) {
+        let id = caller.node_id;
+        if self.known().get(&id) == Some(&caller.start) {
             return Ok(());
         }
         let Some(member) = roster.member(id) else { return Ok(()) };
@@ -117,18 +119,18 @@ impl Door {
         for endpoint in roster.endpoints(id) {
             let Ok(hello) = peers.ask_who(&endpoint, deadline).await else { continue };
             let is_it = hello.node_id == id && hello.incarnation == member.incarnation;
-            if is_it && hello.nonce != nonce {
+            if is_it && standing::are_rivals(caller.start, &hello) {
                 return Err(Unwelcome::Copy { node: id, endpoint });
             }
         }
         if caller.start.starts > 0 {
             roster.hear(id, caller.incarnation, caller.start);
         }
-        self.known().insert(id, nonce);
+        self.known().insert(id, caller.start);
         Ok(())
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Start>> {
         self.0.known.lock().expect("no code panics while it holds this lock")
     }
 }

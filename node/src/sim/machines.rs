@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::raft::network::Peers;
 use crate::raft::peer::Own;
-use crate::raft::roster::Roster;
+use crate::raft::roster::{Roster, Trust};
 use crate::raft::types::Member;
 use crate::runtime::{self, Host, watch};
 use crate::standing::Unfit;
@@ -317,6 +317,8 @@ impl Life {
             nonce,
             starts,
             peer_endpoint: peer_endpoint(&address),
+            ticket: nonce,
+            fork: None,
         };
         let forms = forms.then(|| Member {
             peer_endpoint: peer_endpoint(&address),
@@ -326,11 +328,13 @@ impl Life {
             ..Member::default()
         });
         let peers = Peers::new(Roster::new(own, dir.clone()), None);
+        if dir.is_copy() && !plant::is(Plant::ForgetfulGoesOn) {
+            peers.roster().set_trust(Trust::None);
+        }
         let door = Door::new(host, peers.clone());
         world.set_door(id, &door);
         let (stop_reason, mut stop) = watch::channel(None);
-        let is_moved = dir.is_copy() && !plant::is(Plant::ForgetfulGoesOn);
-        let parts = Parts { config, dir: dir.clone(), peers, forms, is_moved, stop_reason };
+        let parts = Parts { config, dir: dir.clone(), peers, forms, first_term: 0, stop_reason };
         let node = match assemble(parts).await {
             Ok(node) => node,
             Err(Unusable::Unfit(Unfit::Removed | Unfit::Replaced(_))) => {

@@ -17,7 +17,7 @@ use super::World;
 use super::door::Door;
 use crate::node::Node;
 use crate::raft::distances::DIAL_TRIPS;
-use crate::raft::roster::{Asks, Caller, Roster, Start};
+use crate::raft::roster::{Asks, Caller, Roster};
 use crate::runtime::{self, Instant};
 
 /// How long it may take until somebody says who is there, as in `raft::network::line`.
@@ -165,13 +165,17 @@ impl Way {
         answered
     }
 
+    pub(crate) fn roster(&self) -> &Arc<Roster> {
+        &self.roster
+    }
+
     fn caller(&self, line: &Line) -> Caller {
         let own = self.roster.own();
         Caller {
             cluster_id: own.cluster_id.clone(),
             node_id: own.node_id,
             incarnation: own.incarnation,
-            start: Start { starts: own.starts, nonce: own.nonce },
+            start: self.roster.start(),
             to: Some((self.to, line.incarnation)),
         }
     }

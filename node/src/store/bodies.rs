@@ -1,9 +1,9 @@
-//! The bodies of stored objects: values under their BLAKE3 hashes, in a database of their own.
+//! The bodies of stored objects: values under their BLAKE3 hashes, in the database of a generation and beside it.
 //!
 //! ```text
 //! 03 hash part:u16                  a small body, cut as `rows` says: part 0 is its head
 //! 04 hash                           marks a body that no row names any more, and somebody may still read
-//! large/<hash in hex>               a large body (see `files`)
+//! large/<hash in hex>               a large body (see `files`), or a small one whose place in the database is damaged
 //! ```
 //!
 //! Bodies are never read into memory as a whole: each is read when somebody asks for it. The marks are
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rustix::io::Errno;
 
 use super::damage::Damaged;
-use super::db::{Db, Sizes};
+use super::db::{Changes, Db, Sizes};
 use super::files::Files;
 use super::rows::{self, Head, LARGE_BYTES, ReadError};
 use super::{Fault, StoreError, locked};
@@ -32,8 +32,8 @@ pub type Hash = [u8; 32];
 /// A body that comes, or without bytes goes.
 pub type BodyChange = (Hash, Option<Arc<[u8]>>);
 
-/// Bodies are read once in a while, and from one end to the other.
-const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 2 << 20 };
+/// Rows are read from memory, so the cache serves writes, and bodies that are read once in a while.
+pub(super) const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 2 << 20 };
 const BODIES: u8 = 0x03;
 const MARKS: u8 = 0x04;
 
@@ -44,9 +44,9 @@ pub(super) enum Action<'a> {
     Put(&'a [u8]),
     /// It is to be there, and has been in its file since before the checkpoint.
     Keep,
-    /// It goes.
+    /// It goes, and is no file.
     Remove,
-    /// It is to go once nobody reads it any more.
+    /// It is to go once nobody reads it any more, or at the next open.
     Mark,
 }
 
@@ -74,54 +74,75 @@ impl Bodies {
         bytes.len() > LARGE_BYTES
     }
 
-    /// Carries an action out; doing so twice is as once.
-    pub(super) fn carry_out(&self, hash: &Hash, action: Action<'_>) -> io::Result<()> {
+    pub(super) fn db(&self) -> &Db {
+        &self.db
+    }
+
+    /// Whether the body is in a file, which no batch can remove.
+    pub(super) fn is_in_file(&self, hash: &Hash) -> bool {
+        self.files.path_of(&name(hash)).exists()
+    }
+
+    /// Adds an action to the changes of a checkpoint.
+    pub(super) fn stage(
+        &self,
+        changes: &mut Changes,
+        hash: &Hash,
+        action: Action<'_>,
+    ) -> io::Result<()> {
         match action {
-            Action::Put(bytes) => {
-                self.put(hash, bytes)?;
-                self.db.remove(&mark_key(hash))
-            }
-            Action::Keep => self.db.remove(&mark_key(hash)),
-            Action::Remove => {
-                self.remove_value(hash)?;
-                self.db.remove(&mark_key(hash))
-            }
-            Action::Mark => self.db.insert(&mark_key(hash), &[]),
+            Action::Put(bytes) => self.stage_put(changes, hash, bytes)?,
+            Action::Keep => {}
+            Action::Remove => self.stage_removal(changes, hash)?,
+            Action::Mark => changes.put(mark_key(hash), &[]),
         }
+        if action != Action::Mark {
+            changes.remove(mark_key(hash));
+        }
+        Ok(())
     }
 
     /// Writes a body.  Blocks for the disk if it is for a file.
     pub(super) fn put(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
-        if Self::is_for_file(bytes) {
-            return self.files.write(&name(hash), bytes);
+        let mut changes = Changes::default();
+        self.stage_put(&mut changes, hash, bytes)?;
+        self.db.write(changes)
+    }
+
+    /// Writes a body of any size to a file, which is read in place of its rows. Blocks for the disk.
+    pub(super) fn put_file(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
+        self.files.write(&name(hash), bytes)
+    }
+
+    fn stage_put(&self, changes: &mut Changes, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
+        // A write to a damaged page would stop the node, again after each restart.
+        if Self::is_for_file(bytes) || self.keys_of(hash)?.is_none() {
+            return self.put_file(hash, bytes);
         }
         let cut = rows::cut(bytes);
-        for (part, row) in (1..).zip(cut.parts) {
-            self.db.insert(&body_key(hash, part), row)?;
+        (1..).zip(cut.parts).for_each(|(part, row)| changes.put(body_key(hash, part), row));
+        changes.put(body_key(hash, 0), &cut.head);
+        Ok(())
+    }
+
+    /// Rows in a damaged page stay until the next generation.
+    fn stage_removal(&self, changes: &mut Changes, hash: &Hash) -> io::Result<()> {
+        self.keys_of(hash)?.into_iter().flatten().for_each(|key| changes.remove(key));
+        Ok(())
+    }
+
+    /// The keys of a body's rows; none if their place in the database is damaged.
+    fn keys_of(&self, hash: &Hash) -> io::Result<Option<Vec<Vec<u8>>>> {
+        let rows = self.db.range(&body_key(hash, 0), &body_key(hash, u16::MAX));
+        match rows.map(|row| row.map(|(key, _)| key.to_vec())).collect() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
+            keys => keys.map(Some),
         }
-        self.db.insert(&body_key(hash, 0), &cut.head)
     }
 
-    /// Copies marks, and small bodies without one, to another store; see [`Db::copy_some`].
-    pub(super) fn copy_some(
-        &self,
-        to: &Self,
-        from: &[u8],
-        bytes_max: usize,
-        is_marked: impl Fn(&[u8]) -> bool,
-    ) -> io::Result<Option<Vec<u8>>> {
-        let is_wanted = |key: &[u8]| key[0] != BODIES || !is_marked(&key[1..33]);
-        self.db.copy_some(&to.db, from, bytes_max, is_wanted)
-    }
-
-    /// What the file system has given to the database, in bytes, without the files.
-    pub(super) fn disk_bytes(&self) -> io::Result<u64> {
-        self.db.disk_bytes()
-    }
-
-    /// Gives another store some of the large bodies that it does not have; whether it has all now.
-    pub(super) fn share_files(&self, to: &Self) -> io::Result<bool> {
-        self.files.share(&to.files)
+    /// Gives another generation the file of a body without copying it; false if that cannot be done.
+    pub(super) fn share_file(&self, hash: &Hash, to: &Self) -> bool {
+        self.files.share(&name(hash), &to.files)
     }
 
     /// Makes what is in files durable before a checkpoint tells of it.
@@ -158,10 +179,12 @@ impl Bodies {
     ///
     /// An error of the kind `InvalidData` is about this body only; see [`Damaged`].
     pub(super) fn read(&self, hash: &Hash) -> io::Result<Option<Vec<u8>>> {
-        let (path, found) = match self.db.try_get(&body_key(hash, 0))? {
-            Some(head) => (self.db.path().to_owned(), Some(self.join(hash, &head)?)),
-            None => self.read_file(&name(hash))?,
-        };
+        let (mut path, mut found) = self.read_file(&name(hash))?;
+        if found.is_none()
+            && let Some(head) = self.db.get(&body_key(hash, 0))?
+        {
+            (path, found) = (self.db.path().to_owned(), Some(self.join(hash, &head)?));
+        }
         if found.as_ref().is_some_and(|bytes| blake3::hash(bytes).as_bytes() != hash) {
             let cause = "its content does not match its hash".to_owned();
             return Err(Damaged { path, cause }.into());
@@ -171,13 +194,11 @@ impl Bodies {
 
     /// A small body, from its rows.
     fn join(&self, hash: &Hash, head: &[u8]) -> io::Result<Vec<u8>> {
-        let part = |part| -> Result<_, ReadError> { Ok(self.db.try_get(&body_key(hash, part))?) };
+        let part = |part| -> Result<_, ReadError> { Ok(self.db.get(&body_key(hash, part))?) };
         let joined = Head::parse(head).map_err(ReadError::Row).and_then(|head| head.join(part));
         joined.map_err(|error| match error {
             ReadError::Io(error) => error,
-            ReadError::Row(error) => {
-                Damaged { path: self.db.path().to_owned(), cause: error.to_string() }.into()
-            }
+            ReadError::Row(error) => self.db.damaged(error),
         })
     }
 
@@ -191,12 +212,11 @@ impl Bodies {
         }
     }
 
-    fn remove_value(&self, hash: &Hash) -> io::Result<()> {
-        let mut end = body_key(hash, u16::MAX).to_vec();
-        end.push(0);
-        for row in self.db.range(&body_key(hash, 0), &end) {
-            self.db.remove(&row?.0)?;
-        }
+    /// Removes a body, but not its mark.
+    pub(super) fn remove_value(&self, hash: &Hash) -> io::Result<()> {
+        let mut changes = Changes::default();
+        self.stage_removal(&mut changes, hash)?;
+        self.db.write(changes)?;
         self.files.remove(&name(hash))
     }
 }
@@ -207,17 +227,12 @@ fn is_passing(error: &io::Error) -> bool {
     passing.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-fn body_key(hash: &Hash, part: u16) -> [u8; 35] {
-    let mut key = [BODIES; 35];
-    key[1..33].copy_from_slice(hash);
-    key[33..].copy_from_slice(&part.to_be_bytes());
-    key
+fn body_key(hash: &Hash, part: u16) -> Vec<u8> {
+    [&[BODIES][..], hash, &part.to_be_bytes()].concat()
 }
 
-fn mark_key(hash: &Hash) -> [u8; 33] {
-    let mut key = [MARKS; 33];
-    key[1..].copy_from_slice(hash);
-    key
+fn mark_key(hash: &Hash) -> Vec<u8> {
+    [&[MARKS][..], hash].concat()
 }
 
 fn name(hash: &Hash) -> String {
@@ -321,6 +336,12 @@ mod tests {
         (*blake3::hash(&body).as_bytes(), body)
     }
 
+    fn carry_out(bodies: &Bodies, hash: &Hash, action: Action<'_>) {
+        let mut changes = Changes::default();
+        bodies.stage(&mut changes, hash, action).expect("stage");
+        bodies.db.commit(changes).expect("commit");
+    }
+
     /// How many rows and files there are.
     fn count(bodies: &Bodies) -> (usize, usize) {
         let rows = bodies.db.range(&[BODIES], &[MARKS + 1]).count();
@@ -335,14 +356,14 @@ mod tests {
         for bytes in in_rows.into_iter().chain([LARGE_BYTES + 1, 512 << 10]) {
             let (hash, body) = body(bytes);
             for _ in 0..2 {
-                bodies.carry_out(&hash, Action::Mark).expect("mark");
-                bodies.carry_out(&hash, Action::Put(&body)).expect("put");
+                carry_out(&bodies, &hash, Action::Mark);
+                carry_out(&bodies, &hash, Action::Put(&body));
             }
             let rows = 1 + rows::cut(&body).parts.count();
             let expected = if bytes > LARGE_BYTES { (0, 1) } else { (rows, 0) };
             assert_eq!(count(&bodies), expected, "{bytes} bytes");
             assert!(bodies.read(&hash).expect("read") == Some(body));
-            bodies.carry_out(&hash, Action::Mark).expect("mark");
+            carry_out(&bodies, &hash, Action::Mark);
             bodies.remove_marked().expect("remove");
             assert_eq!((bodies.read(&hash).expect("read"), count(&bodies)), (None, (0, 0)));
         }
@@ -354,8 +375,8 @@ mod tests {
         let bodies = made(&temp);
         let (hash, body) = body(LARGE_BYTES + 1);
         bodies.put(&hash, &body).expect("put");
-        bodies.carry_out(&hash, Action::Mark).expect("mark");
-        bodies.carry_out(&hash, Action::Keep).expect("keep");
+        carry_out(&bodies, &hash, Action::Mark);
+        carry_out(&bodies, &hash, Action::Keep);
         bodies.remove_marked().expect("remove");
         assert!(bodies.read(&hash).expect("read") == Some(body));
     }
@@ -408,6 +429,11 @@ mod tests {
         let bodies = open();
         let error = bodies.read(&hash).map(|found| found.is_some()).expect_err("damaged");
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+        carry_out(&bodies, &hash, Action::Remove);
+        carry_out(&bodies, &hash, Action::Put(&small));
+        assert!(
+            bodies.read(&hash).expect("it is in a file now").is_some_and(|found| found == small)
+        );
         bodies.sync().expect("it is no fault of the whole store");
     }
 

@@ -6,13 +6,15 @@
 //!
 //! Left out: finding damage before a body is read. What is known is forgotten at a restart.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::panic::{self, AssertUnwindSafe};
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 
 use super::bodies::Hash;
-use super::locked;
+use super::{StoreError, locked};
 
 /// How many damaged bodies are remembered: with more of them the whole disk is in doubt.
 const KNOWN_MAX: usize = 4096;
@@ -30,6 +32,31 @@ impl From<Damaged> for io::Error {
     fn from(damaged: Damaged) -> io::Error {
         io::Error::new(io::ErrorKind::InvalidData, damaged)
     }
+}
+
+thread_local! {
+    static IS_LOADING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether a panic of this thread will be reported as damage, so that a panic hook must let it pass.
+pub fn is_panic_expected() -> bool {
+    IS_LOADING.get()
+}
+
+/// Opens and reads the databases in `path`. sled panics on some damage, which is an error here.
+pub(super) fn loading<T>(
+    path: &Path,
+    load: impl FnOnce() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
+    IS_LOADING.set(true);
+    let loaded = panic::catch_unwind(AssertUnwindSafe(load));
+    IS_LOADING.set(false);
+    loaded.unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+        let cause = format!("reading it has panicked: {}", text.lines().next().unwrap_or_default());
+        Err(StoreError::Corrupt { path: path.to_owned(), cause })
+    })
 }
 
 type Listener = Box<dyn Fn(&str) + Send + Sync>;
@@ -66,6 +93,10 @@ impl Damage {
             }
             Err(_) => {}
         }
+    }
+
+    pub(super) fn known(&self) -> Vec<Hash> {
+        locked(&self.known).iter().copied().collect()
     }
 
     /// Whether the last read of this body has found damage.

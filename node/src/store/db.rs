@@ -3,16 +3,19 @@
 //! What is guarded, and why:
 //! - *Opening.*  A crash while sled writes its snapshot leaves `snap.*.generating`, after which it
 //!   reports corruption for ever: such files are deleted first.  If it still does, all of `snap.*`
-//!   go (they are a cache).  If it still does, the directory is set aside.
+//!   go (they are a cache).  If it still does, the database is refused.
 //! - *Syncing.*  [`Db::sync`] flushes, which syncs by way of [`sync`], and then syncs
 //!   once more through our own handle, which also sees write-back errors that sled only logs.
 //! - *Creating.*  sled syncs neither its `conf` nor any directory; [`Db::create`] does.
 //! - *Reading back.*  After `kill -9` the rows that are read may be in the page cache only, so
-//!   opening ends with a sync.
+//!   opening ends with a sync. After a failed sync they may stay there, so opening begins without it.
 //! - *Hanging.*  When a write on one of sled's own threads fails, a flush may wait for ever: a
 //!   watch thread looks for such errors.
 //!
-//! Invariant: rows written by one thread are recovered as a prefix, in the order of the calls.
+//! sled's periodic flusher is off, because it syncs even when nothing was written. sled also reuses space
+//! without it, as a part of its writes.
+//!
+//! Invariant: rows and batches written by one thread are recovered as a prefix, in the order of the calls.
 //! (sled's recovery stops at the first hole of its log; both guards of syncing keep that true.)
 
 use std::fs::{self, File};
@@ -24,17 +27,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::damage::Damaged;
-use super::{Fault, StoreError, record, rows, sync};
+use super::{Fault, StoreError, private, record, rows, sync};
 
-/// sled frees space only in its own periodic flush.
-const FLUSH_EVERY_MS: u64 = 500;
 /// How long a database closed by this very process may still hold its file lock.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 /// A row that every database has from its creation on.
 const MARK: &[u8] = b"\x00holdfast";
-/// Keys below this one are those of a database itself.
-const OWN_END: &[u8] = &[0x01];
 /// The format of the database's rows, dated 2026-11.
 const MARKED: u8 = 1;
 /// Bounds how long a flush that sled leaves hanging after a failed write goes unnoticed.
@@ -51,6 +50,21 @@ pub(super) struct Sizes {
     pub(super) segment: usize,
     /// Of pages in memory; it is exceeded, see [`rows`].
     pub(super) cache: u64,
+}
+
+/// Rows to write and to remove, in order.
+#[derive(Default)]
+pub(super) struct Changes(Vec<(Vec<u8>, Option<sled::IVec>)>);
+
+impl Changes {
+    pub(super) fn put(&mut self, key: Vec<u8>, row: &[u8]) {
+        debug_assert!(row.len() <= rows::ROW_BYTES_MAX, "a row of {} bytes", row.len());
+        self.0.push((key, Some(row.into())));
+    }
+
+    pub(super) fn remove(&mut self, key: Vec<u8>) {
+        self.0.push((key, None));
+    }
 }
 
 /// An open database: its default tree and a way to make it durable.
@@ -71,7 +85,7 @@ impl Db {
         if path.exists() {
             fs::remove_dir_all(path).map_err(StoreError::io("remove", path))?;
         }
-        fs::create_dir(path).map_err(StoreError::io("create directory", path))?;
+        private::create_dir(path).map_err(StoreError::io("create directory", path))?;
         let db = Self::open_unmarked(path, sizes, fault)?;
         db.insert(MARK, &[MARKED])
             .and_then(|()| db.sync())
@@ -87,20 +101,17 @@ impl Db {
 
     /// Opens the database in `path`, which must have been made by [`Db::create`].
     ///
-    /// If its first row is gone, the engine has found nothing it could read and begun anew: then it
-    /// is set aside like one that cannot be opened.
+    /// If its first row is gone, the engine has found nothing it could read and begun anew.
     pub(super) fn open(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
+        reload(&path.join("db")).map_err(StoreError::io("read", path))?;
         let db = Self::open_unmarked(path, sizes, fault)?;
-        match db.get(MARK).map_err(StoreError::io("read", path))?.as_deref() {
+        match db.get(MARK).map_err(StoreError::read(path))?.as_deref() {
             Some(&[MARKED]) => Ok(db),
             Some(mark) => {
                 let found = mark.first().copied().unwrap_or(0);
                 Err(StoreError::NewerFormat { path: path.to_owned(), found, supported: MARKED })
             }
-            None => {
-                drop(db);
-                Err(set_aside(path, "its first row is missing".to_owned()))
-            }
+            None => Err(StoreError::read(path)(db.damaged("its first row is missing"))),
         }
     }
 
@@ -111,7 +122,7 @@ impl Db {
         let config = sled::Config::new()
             .path(path)
             .segment_size(sizes.segment)
-            .flush_every_ms(Some(FLUSH_EVERY_MS))
+            .flush_every_ms(None)
             .cache_capacity(sizes.cache);
         let tree = open_recovering(path, &config)?;
         let data = path.join("db");
@@ -128,44 +139,17 @@ impl Db {
         &self.path
     }
 
+    /// Reads a row. Damage is no fault, but an error of the kind `InvalidData`: other rows may be whole.
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>> {
-        self.tree.get(key).map_err(|error| self.fail("read", &error))
-    }
-
-    /// As [`Db::get`], but damage is no fault: it is about this row only.
-    pub(super) fn try_get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>> {
         self.tree.get(key).map_err(|error| self.read_error(&error))
     }
 
-    fn read_error(&self, error: &sled::Error) -> io::Error {
-        if is_damage(error) {
-            return Damaged { path: self.path.clone(), cause: error.to_string() }.into();
-        }
-        self.fail("read", error)
+    pub(super) fn damaged(&self, cause: impl std::fmt::Display) -> io::Error {
+        Damaged { path: self.path.clone(), cause: cause.to_string() }.into()
     }
 
-    /// Copies rows that are wanted to another database, from a key on, so many bytes of them; returns the key to
-    /// go on from, if there are more. What only this database needs stays. Damage is no fault, as in
-    /// [`Db::try_get`].
-    pub(super) fn copy_some(
-        &self,
-        to: &Self,
-        from: &[u8],
-        bytes_max: usize,
-        is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> io::Result<Option<Vec<u8>>> {
-        let mut bytes = 0;
-        for row in self.tree.range(from.max(OWN_END)..) {
-            let (key, row) = row.map_err(|error| self.read_error(&error))?;
-            if bytes >= bytes_max {
-                return Ok(Some(key.to_vec()));
-            }
-            bytes += key.len() + row.len();
-            if is_wanted(&key) {
-                to.insert(&key, &row)?;
-            }
-        }
-        Ok(None)
+    fn read_error(&self, error: &sled::Error) -> io::Error {
+        if is_damage(error) { self.damaged(error) } else { self.fail("read", error) }
     }
 
     /// What the file system has given to the database, in bytes.
@@ -174,13 +158,13 @@ impl Db {
         Ok(about.blocks() * 512)
     }
 
-    /// Rows in the order of their keys.
+    /// Rows in the order of their keys. Damage is no fault, as in [`Db::get`].
     pub(super) fn range(
         &self,
         from: &[u8],
         to: &[u8],
     ) -> impl DoubleEndedIterator<Item = io::Result<(sled::IVec, sled::IVec)>> + '_ {
-        self.tree.range(from..to).map(|row| row.map_err(|error| self.fail("read", &error)))
+        self.tree.range(from..to).map(|row| row.map_err(|error| self.read_error(&error)))
     }
 
     /// Writes a row; what one thread writes is recovered in order, as a prefix.
@@ -191,6 +175,40 @@ impl Db {
 
     pub(super) fn remove(&self, key: &[u8]) -> io::Result<()> {
         self.tree.remove(key).map(drop).map_err(|error| self.fail("write", &error))
+    }
+
+    /// Writes changes one by one; a crash may leave a prefix of them.
+    pub(super) fn write(&self, changes: Changes) -> io::Result<()> {
+        changes.0.into_iter().try_for_each(|(key, row)| match row {
+            Some(row) => {
+                self.tree.insert(key, row).map(drop).map_err(|error| self.fail("write", &error))
+            }
+            None => self.remove(&key),
+        })
+    }
+
+    /// Writes changes durably: all or nothing. Reads of all databases in the process wait while sled applies
+    /// them, but not for the sync.
+    pub(super) fn commit(&self, changes: Changes) -> io::Result<()> {
+        let (mut batch, count) = (sled::Batch::default(), changes.0.len());
+        for (key, row) in changes.0 {
+            match row {
+                Some(row) => batch.insert(key, row),
+                None => batch.remove(key),
+            }
+        }
+        self.fault.check()?;
+        self.tree.apply_batch(batch).map_err(|error| self.fail("write", &error))?;
+        self.sync()?;
+        self.free_memory(count)
+    }
+
+    /// Lets sled free the pages that a batch of so many changes has replaced.
+    ///
+    /// It uses crossbeam-epoch, which frees 512 objects at every 128th call, two such rounds late. A batch is one
+    /// call, so without these reads each row that was ever written would keep about 3 KiB.
+    fn free_memory(&self, changes: usize) -> io::Result<()> {
+        (0..changes + 4 * 128).try_for_each(|_| self.get(MARK).map(drop))
     }
 
     /// Makes everything written before this call durable; blocks for the disk.
@@ -217,6 +235,19 @@ impl Drop for Db {
     }
 }
 
+/// Replaces the page cache of a file by what the disk has.
+///
+/// After a failed sync, the kernel may keep pages that it never wrote and take them for written (see
+/// [`sync::rewrite`]). Reading the file once, in order, is faster than sled's scattered reads from the disk.
+fn reload(path: &Path) -> io::Result<()> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?,
+    };
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    io::copy(&mut io::BufReader::with_capacity(1 << 20, file), &mut io::sink()).map(drop)
+}
+
 /// Opens `path`, dropping caches that a crash may have spoilt.
 fn open_recovering(path: &Path, config: &sled::Config) -> Result<sled::Db, StoreError> {
     remove_snapshots(path, true).map_err(StoreError::io("remove stale snapshots in", path))?;
@@ -226,13 +257,7 @@ fn open_recovering(path: &Path, config: &sled::Config) -> Result<sled::Db, Store
     };
     tracing::warn!(path = %path.display(), %error, "opening again without the engine's snapshot");
     remove_snapshots(path, false).map_err(StoreError::io("remove snapshots in", path))?;
-    match open_unlocked(config) {
-        Err(error) if is_damage(&error) => {
-            let aside = quarantine(path).map_err(StoreError::io("set aside", path))?;
-            Err(StoreError::Quarantined { path: path.to_owned(), aside, cause: error.to_string() })
-        }
-        outcome => outcome.map_err(|error| refused(path, error)),
-    }
+    open_unlocked(config).map_err(|error| refused(path, error))
 }
 
 /// Opens, waiting for this process's own earlier database there to let go of its file.
@@ -255,6 +280,7 @@ fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
 
 fn is_damage(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Corruption { .. } | sled::Error::ReportableBug(_))
+        || matches!(error, sled::Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof)
 }
 
 fn refused(path: &Path, error: sled::Error) -> StoreError {
@@ -284,28 +310,6 @@ fn remove_snapshots(path: &Path, only_unfinished: bool) -> io::Result<()> {
     record::sync_dir(path)
 }
 
-/// Sets a database aside and says so.
-fn set_aside(path: &Path, cause: String) -> StoreError {
-    match quarantine(path) {
-        Ok(aside) => StoreError::Quarantined { path: path.to_owned(), aside, cause },
-        Err(error) => StoreError::io("set aside", path)(error),
-    }
-}
-
-/// Renames a directory out of the way, durably; returns its new name.
-fn quarantine(path: &Path) -> io::Result<PathBuf> {
-    let name = |number: u32| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(format!(".corrupt-{number}"));
-        PathBuf::from(name)
-    };
-    let aside = (1..).map(name).find(|aside| !aside.exists());
-    let aside = aside.expect("there are more numbers than directories");
-    fs::rename(path, &aside)?;
-    record::sync_parent(path)?;
-    Ok(aside)
-}
-
 /// Raises the fault for errors on sled's own threads, until the database is dropped.
 ///
 /// `config` shares sled's error cell without keeping the database open.
@@ -329,24 +333,32 @@ fn watch(config: sled::Config, fault: Fault, alive: Weak<()>) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use std::collections::BTreeSet;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
+    use crate::store::bodies::SIZES;
 
-    const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 1 << 20 };
-
-    fn fault() -> Fault {
+    pub(in crate::store) fn fault() -> Fault {
         Fault::new(Arc::new(|_| {}))
     }
 
-    /// A closed database with one row, in a directory of its own.
-    fn made() -> (tempfile::TempDir, PathBuf) {
+    /// A new database, in `db` below the directory.
+    pub(in crate::store) fn made() -> (tempfile::TempDir, Db) {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("log");
-        let db = Db::create(&path, SIZES, fault()).expect("create");
+        let db = Db::create(&dir.path().join("db"), SIZES, fault()).expect("create");
+        (dir, db)
+    }
+
+    /// A closed database with one row.
+    fn closed() -> (tempfile::TempDir, PathBuf) {
+        let (dir, db) = made();
         db.insert(b"key", b"row").expect("insert");
         db.sync().expect("sync");
-        drop(db);
-        (dir, path)
+        (dir, db.path.clone())
     }
 
     fn assert_whole(path: &Path) {
@@ -356,7 +368,7 @@ mod tests {
 
     #[test]
     fn an_unfinished_snapshot_is_deleted_before_opening() {
-        let (_dir, path) = made();
+        let (_dir, path) = closed();
         let stale = path.join("snap.7FFFFFFFFFFFFFFF.generating");
         fs::write(&stale, b"half a snapshot").expect("write");
         assert_whole(&path);
@@ -365,31 +377,29 @@ mod tests {
 
     #[test]
     fn a_damaged_snapshot_is_dropped() {
-        let (_dir, path) = made();
+        let (_dir, path) = closed();
         fs::write(path.join("snap.7FFFFFFFFFFFFFFF"), b"not a snapshot at all").expect("write");
         assert_whole(&path);
     }
 
     #[test]
-    fn a_damaged_database_is_set_aside_and_never_replaced() {
-        let (dir, path) = made();
+    fn a_damaged_database_is_refused_and_never_replaced() {
+        let (_dir, path) = closed();
         for entry in fs::read_dir(&path).expect("list") {
             let file = entry.expect("entry").path();
             if file.is_file() && !file.ends_with("conf") {
                 fs::write(&file, vec![0xA5; 1 << 16]).expect("overwrite");
             }
         }
-        let error = Db::open(&path, SIZES, fault()).err().expect("refused");
-        assert_eq!(error.code(), "store-damaged");
-        assert!(error.to_string().contains("log.corrupt-1"), "{error}");
-        assert!(dir.path().join("log.corrupt-1").is_dir());
-        let again = Db::open(&path, SIZES, fault()).err().expect("refused again");
-        assert_eq!(again.code(), "store-missing");
+        for _ in 0..2 {
+            let error = Db::open(&path, SIZES, fault()).err().expect("refused");
+            assert_eq!(error.code(), "store-damaged");
+        }
     }
 
     #[test]
     fn each_sync_is_a_real_one() {
-        let (_dir, path) = made();
+        let (_dir, path) = closed();
         let db = Db::open(&path, SIZES, fault()).expect("open");
         let real = sync::count();
         db.insert(b"key", b"another row").expect("insert");
@@ -397,28 +407,52 @@ mod tests {
         assert!(sync::count() > real);
     }
 
+    /// sled writes the buffers of a batch in any order, so a crash may leave any of its blocks.
     #[test]
-    fn rows_of_one_thread_come_back_in_order_as_a_prefix() {
-        // A copy of the files under a running writer is what a crash leaves: a prefix.
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("live");
-        let db = Db::create(&path, SIZES, fault()).expect("create");
-        for number in 0..20_000_u32 {
-            db.insert(&number.to_be_bytes(), &[7; 100]).expect("insert");
-            if number % 4_000 == 3_999 {
-                db.sync().expect("sync");
-                let copy = dir.path().join(format!("copy-{number}"));
-                fs::create_dir_all(copy.join("blobs")).expect("create");
-                for file in ["conf", "db"] {
-                    fs::copy(path.join(file), copy.join(file)).expect("copy");
-                }
-                let copied = Db::open(&copy, SIZES, fault()).expect("open the copy");
-                let keys = copied.range(&[], &[0, 0xFF]).map(|row| row.expect("row").0);
-                let numbers: Vec<u32> = keys
-                    .filter_map(|key| Some(u32::from_be_bytes(key.as_ref().try_into().ok()?)))
-                    .collect();
-                assert_eq!(numbers, (0..=number).collect::<Vec<_>>());
+    fn a_torn_batch_is_recovered_whole_or_not_at_all() {
+        const ROWS: u32 = 3_000;
+        const BLOCK: usize = 4096;
+        let (dir, db) = made();
+        let commit = |value: u8| {
+            let mut changes = Changes::default();
+            (0..ROWS)
+                .for_each(|row| changes.put((1 << 24 | row).to_be_bytes().into(), &[value; 400]));
+            db.commit(changes).expect("commit");
+            fs::read(db.path.join("db")).expect("read")
+        };
+        // Until segments are used a second time.
+        let mut before = (0..8).map(commit).reduce(|_, last| last).expect("eight");
+        let after = commit(8);
+        before.resize(before.len().max(after.len()), 0);
+        let blocks = after.chunks(BLOCK).zip(before.chunks(BLOCK)).enumerate();
+        let changed: Vec<usize> =
+            blocks.filter(|(_, (new, old))| new != old).map(|(at, _)| at).collect();
+        assert!(changed.len() * BLOCK > SIZES.segment, "the batch spans segments");
+        let mut random = StdRng::seed_from_u64(1);
+        let mut outcomes = BTreeSet::new();
+        for case in 0..24 {
+            let from = random.random_range(0..changed.len());
+            let lost = match case % 4 {
+                _ if case == 0 => &[],
+                0 => &changed[from..],
+                1 => &changed[..=from],
+                _ => &changed[from..=from],
+            };
+            let mut left = after.clone();
+            for block in lost {
+                let bytes = block * BLOCK..after.len().min((block + 1) * BLOCK);
+                left[bytes.clone()].copy_from_slice(&before[bytes]);
             }
+            let copy = dir.path().join(format!("crash-{case}"));
+            fs::create_dir_all(copy.join("blobs")).expect("create");
+            fs::copy(db.path.join("conf"), copy.join("conf")).expect("copy");
+            fs::write(copy.join("db"), left).expect("write");
+            let found = Db::open(&copy, SIZES, fault()).expect("open");
+            let values: Vec<u8> =
+                found.range(&[1], &[2]).map(|row| row.expect("read").1[0]).collect();
+            assert!(values == [values[0]; ROWS as usize], "case {case}: a part of the batch");
+            outcomes.insert(values[0]);
         }
+        assert_eq!(outcomes, [7, 8].into());
     }
 }

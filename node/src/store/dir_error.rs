@@ -135,12 +135,14 @@ impl DirError {
                 "check the path, its owner and free space, or use another --data-dir"
             }
             Self::Copied { .. } => {
-                "if you moved it and the original will never run again, start once with --moved; \
-                 otherwise use an empty --data-dir and --join"
+                "if you copied it on purpose and the original is stopped, start with --moved (for an \
+                 old copy of the only voter, use holdfast recover); otherwise use an empty --data-dir \
+                 and --join"
             }
             Self::Restored { .. } => {
                 "if the node never ran after the copy was made, start once with --moved; \
-                 otherwise remove the node from the cluster, then use an empty --data-dir and --join"
+                 otherwise remove the node from the cluster, then use an empty --data-dir and --join \
+                 (for the only voter, use holdfast recover)"
             }
             Self::BadIdentity { .. } => {
                 "remove the node from the cluster, and join a new one with an empty --data-dir"

@@ -8,19 +8,15 @@
 //! - Where there is a file under its name, all of it is on disk: it is written aside and synced first.
 //! - After [`Files::sync`] a power cut brings back no name that was removed, and loses none that was given.
 
-use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::damage::Damaged;
 use super::{Fault, StoreError, record, sync};
 
 /// Where they are, in the directory of the database.
 const NAME: &str = "large";
-/// How many files are shared before the thread looks at its queue again.
-const SHARED_AT_ONCE: usize = 1000;
 /// What is being written has a name that ends so.
 const UNFINISHED: &str = ".new";
 
@@ -90,22 +86,11 @@ impl Files {
         }
     }
 
-    /// Gives another directory some of the files that it does not have, without a copy if the file system can do
-    /// that; whether it has all now. Blocks for the disk.
-    pub(super) fn share(&self, to: &Self) -> io::Result<bool> {
-        let names = |files: &Self| files.names().map_err(|error| files.fail("list", "", &error));
-        let had: HashSet<String> = names(to)?.into_iter().collect();
-        let missing = names(self)?.into_iter().filter(|name| !had.contains(name));
-        let mut missing = missing.peekable();
-        for name in missing.by_ref().take(SHARED_AT_ONCE) {
-            let (from, path) = (self.path_of(&name), to.path_of(&name));
-            if fs::hard_link(&from, &path).is_err() {
-                let damaged = |error: io::Error| Damaged { path: from, cause: error.to_string() };
-                to.write(&name, &fs::read(self.path_of(&name)).map_err(damaged)?)?;
-            }
-            to.is_changed.store(true, Ordering::Release);
-        }
-        Ok(missing.peek().is_none())
+    /// Gives a file a second name in another directory; false if it is not there, or the file system refuses.
+    pub(super) fn share(&self, name: &str, to: &Self) -> bool {
+        let is_shared = fs::hard_link(self.path_of(name), to.path_of(name)).is_ok();
+        to.is_changed.fetch_or(is_shared, Ordering::Release);
+        is_shared
     }
 
     /// Where a file is.

@@ -1,121 +1,73 @@
-//! One generation of the state: its rows (see `table`) and the bodies that they name, in a directory.
+//! One generation of the state: a sled database with rows (see `table`) and small bodies, and the files of large
+//! bodies (see `bodies`).
 //!
-//! Invariant: a crash may leave the bodies of the last checkpoint as they were before it; opening carries them out
-//! once more.
+//! Invariant: a checkpoint is one batch, so the database has the rows and bodies of exactly one applied index.
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::bodies::Bodies;
-use super::checkpoints::{Change, Content};
-use super::header::LogFormat;
+use super::db::{Changes, Db};
 use super::state::Row;
 use super::table::Table;
-use super::{DataDir, StoreError, old_table, record, rows};
+use super::{DataDir, StoreError, rows};
 
-/// Where the bodies are, in the directory of the generation.
-const BODIES_NAME: &str = "bodies";
+/// The key of the applied index, which has 8 bytes, big-endian.
+const APPLIED: &[u8] = b"\x00applied";
 /// The longest key: far above any name.
 const KEY_BYTES_MAX: usize = 8 << 10;
 
 /// An open generation.
 pub(super) struct Generation {
     pub(super) table: Table,
-    /// Shared with those who read them.
+    /// Has the database, and is shared with readers.
     pub(super) bodies: Arc<Bodies>,
     pub(super) number: u64,
-    pub(super) path: PathBuf,
-    /// Whether the rows of the first release are still beside ours.
-    has_old_table: bool,
+    /// That of the last checkpoint.
+    pub(super) applied_index: u64,
 }
 
 impl Generation {
-    pub(super) fn new(table: Table, bodies: Arc<Bodies>, number: u64, path: PathBuf) -> Self {
-        Self { table, bodies, number, path, has_old_table: false }
-    }
-
-    /// Makes an empty one.
+    /// Makes an empty one, durably.
     pub(super) fn create(dir: &DataDir, number: u64) -> Result<Self, StoreError> {
-        let (path, bodies) = Self::begin(dir, number)?;
-        let table = Table::create(&path, 0, |_| Ok(())).map_err(StoreError::io("write", &path))?;
-        Ok(Self::new(table, Arc::new(bodies), number, path))
-    }
-
-    /// Makes the directory of one that has yet to get its rows.
-    pub(super) fn begin(dir: &DataDir, number: u64) -> Result<(PathBuf, Bodies), StoreError> {
-        let path = dir.state_path(number);
-        if path.exists() {
-            fs::remove_dir_all(&path).map_err(StoreError::io("remove", &path))?;
-        }
-        fs::create_dir(&path).map_err(StoreError::io("create directory", &path))?;
-        record::sync_parent(&path).map_err(StoreError::io("sync the directory above", &path))?;
-        let bodies = Bodies::create(&path.join(BODIES_NAME), dir.fault().clone())?;
-        Ok((path, bodies))
+        let bodies = Arc::new(Bodies::create(&dir.state_path(number), dir.fault().clone())?);
+        Ok(Self { table: Table::default(), bodies, number, applied_index: 0 })
     }
 
     /// Opens one and reads its rows; removes the bodies that nobody can read any more.
     pub(super) fn open(dir: &DataDir, number: u64) -> Result<(Self, Vec<Row>), StoreError> {
         let path = dir.state_path(number);
-        if !path.is_dir() {
-            return Err(StoreError::Missing { path });
-        }
-        let bodies = Bodies::open(&path.join(BODIES_NAME), dir.fault().clone())?;
-        Table::remove_unfinished(&path).map_err(StoreError::io("remove leftovers in", &path))?;
-        let has_old_table = old_table::is_in(&path);
-        // Until the log is taken over, the first release can be started again, and goes on with its own rows.
-        let is_current = dir.layout().log == LogFormat::Files && Table::is_in(&path);
-        let (table, found) = if has_old_table && !is_current {
-            let (found, index) = old_table::read(&path, &bodies, dir.fault().clone())?;
-            let rows = || found.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)));
-            let table =
-                Table::create(&path, index, |each| rows().try_for_each(|(k, v)| each(k, v)));
-            (table.map_err(StoreError::io("write", &path))?, found)
-        } else {
-            let (table, found, last) = Table::open(&path)?;
-            repeat(&bodies, &last).map_err(StoreError::io("repeat a checkpoint in", &path))?;
-            (table, found)
+        let bodies = Arc::new(Bodies::open(&path, dir.fault().clone())?);
+        let mut rows = Vec::new();
+        let each = |row| {
+            rows.push(row);
+            Ok(())
         };
-        bodies.remove_marked().map_err(StoreError::io("remove bodies in", &path))?;
-        let mut generation =
-            Self { has_old_table, ..Self::new(table, Arc::new(bodies), number, path) };
-        generation.remove_old_table(dir).map_err(StoreError::io("remove", &generation.path))?;
-        let rows = found.into_iter().filter_map(|(key, value)| Some((key, value?)));
-        Ok((generation, rows.collect()))
+        let table = Table::read(bodies.db(), each).map_err(StoreError::read(&path))?;
+        rows.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let applied_index = applied_index(bodies.db()).map_err(StoreError::read(&path))?;
+        bodies.remove_marked().map_err(StoreError::read(&path))?;
+        Ok((Self { table, bodies, number, applied_index }, rows))
     }
 
-    /// Notes that its table has moved to another directory, where these bodies are; returns those before and their
-    /// directory, with whatever else is there.
-    pub(super) fn moved(
-        &mut self,
-        bodies: Arc<Bodies>,
-        number: u64,
-        path: PathBuf,
-    ) -> (Arc<Bodies>, PathBuf) {
-        self.number = number;
-        self.has_old_table = false;
-        (std::mem::replace(&mut self.bodies, bodies), std::mem::replace(&mut self.path, path))
-    }
-
-    /// Removes the rows of the first release once that cannot be started any more.
-    pub(super) fn remove_old_table(&mut self, dir: &DataDir) -> io::Result<()> {
-        if self.has_old_table && dir.layout().log == LogFormat::Files {
-            old_table::remove(&self.path)?;
-            self.has_old_table = false;
-        }
+    /// Writes changes and the applied index that they lead to, durably: all or nothing.
+    pub(super) fn commit(&mut self, mut changes: Changes, applied_index: u64) -> io::Result<()> {
+        changes.put(APPLIED.to_vec(), &applied_index.to_be_bytes());
+        self.bodies.sync_files()?;
+        self.bodies.db().commit(changes)?;
+        self.applied_index = applied_index;
         Ok(())
     }
 }
 
-/// Carries out what the last checkpoint says of bodies.
-fn repeat(bodies: &Bodies, last: &Content) -> io::Result<()> {
-    for change in last.bodies() {
-        if let Change::Body(hash, action) = change? {
-            bodies.carry_out(&hash, action)?;
-        }
-    }
-    bodies.sync()
+/// The applied index in a database of rows; 0 before the first checkpoint.
+pub(super) fn applied_index(db: &Db) -> io::Result<u64> {
+    let Some(bytes) = db.get(APPLIED)? else { return Ok(0) };
+    let bytes =
+        bytes.as_ref().try_into().map_err(|_| db.damaged("the applied index is not 8 bytes"));
+    Ok(u64::from_be_bytes(bytes?))
 }
 
 pub(super) fn check_row(key: &[u8], value_bytes: usize) -> Result<(), String> {
@@ -135,49 +87,5 @@ pub(super) fn check_row(key: &[u8], value_bytes: usize) -> Result<(), String> {
 pub(super) fn discard(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path) {
         tracing::warn!(path = %path.display(), %error, "cannot remove an old state; the next start removes it");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::table::{NewRow, NewRows};
-    use super::*;
-
-    fn open(path: &Path) -> DataDir {
-        DataDir::open(path, Arc::new(|fault| panic!("{fault}"))).expect("open")
-    }
-
-    fn value(generation: &(Generation, Vec<Row>)) -> (u64, Vec<u8>) {
-        let (generation, rows) = generation;
-        assert_eq!(rows.len(), 1);
-        (generation.table.applied_index(), rows[0].1.to_vec())
-    }
-
-    #[test]
-    fn rows_of_the_first_release_are_taken_over_once_its_log_is() {
-        let temp = tempfile::tempdir().expect("a directory");
-        let dir = open(temp.path());
-        let path = dir.state_path(1);
-        old_table::tests::make(&path, &[(1, Some(b"old".to_vec()))]);
-        let change = |generation: &mut Generation, value: &[u8], index| {
-            let row = NewRow { value: Some(Arc::from(value)), is_new: false };
-            let rows = NewRows::from([(Arc::from([1_u8]), row)]);
-            generation.table.checkpoint(&[], &rows, index).expect("checkpoint");
-        };
-        // The log is not taken over, so that this release's own rows do not count.
-        dir.set_layout(|layout| layout.log = LogFormat::Sled).expect("CURRENT");
-        for _ in 0..2 {
-            let mut opened = Generation::open(&dir, 1).expect("open");
-            assert_eq!(value(&opened), (7, b"old".to_vec()));
-            change(&mut opened.0, b"not to count", 8);
-        }
-        assert!(old_table::is_in(&path));
-        let mut opened = Generation::open(&dir, 1).expect("open");
-        dir.set_layout(|layout| layout.log = LogFormat::Files).expect("CURRENT");
-        change(&mut opened.0, b"new", 8);
-        drop(opened);
-        assert_eq!(value(&Generation::open(&dir, 1).expect("open")), (8, b"new".to_vec()));
-        assert!(!old_table::is_in(&path), "it is removed");
-        assert_eq!(value(&Generation::open(&dir, 1).expect("open")), (8, b"new".to_vec()));
     }
 }

@@ -24,9 +24,9 @@ use super::place::{self, Place};
 use super::record::{self, Record, RecordError};
 use super::{Fault, OnFault, locked, sync};
 
-/// The newest format of CURRENT, dated 2026-12: the log is in files of ours, which the first release cannot read.
-const FORMAT: u32 = 2;
-/// The format of CURRENT while there is no such log.
+/// The newest format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
+const FORMAT: u32 = 3;
+/// The format of CURRENT while nothing is stored, so that any release can use the directory.
 const FIRST_FORMAT: u32 = 1;
 const CURRENT: &str = "CURRENT";
 const LOCK: &str = "LOCK";
@@ -57,6 +57,8 @@ pub(super) struct Layout {
     pub(super) log: LogFormat,
     /// The generation of the state in use; zero if none was made yet.
     pub(super) generation: u64,
+    /// Whether an older release wrote the stores (see `legacy`).
+    pub(super) is_legacy: bool,
 }
 
 /// What the log is.
@@ -157,7 +159,7 @@ impl DataDir {
     /// If it cannot be written.
     pub fn write_restored(&self, identity: Identity) -> Result<(), DirError> {
         // The empty state that came first. Its store may be removing it, too; else the first start does.
-        let _ = remove_leftovers(&self.0.path, self.layout());
+        let _ = self.remove_leftovers();
         self.write_unchecked(identity, false)
     }
 
@@ -225,13 +227,18 @@ impl DataDir {
 
     /// Whether opening its stores makes it unusable for the release that wrote it.
     pub(crate) fn needs_migration(&self) -> bool {
-        self.layout().log == LogFormat::Sled
+        self.layout().is_legacy
     }
 
     /// How many bytes the file system of this directory has left for an ordinary user.
     pub fn free_bytes(&self) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(&self.0.path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    /// The directory of the state in use, for messages.
+    pub(crate) fn state_dir(&self) -> PathBuf {
+        self.state_path(self.layout().generation)
     }
 
     pub(super) fn log_path(&self) -> PathBuf {
@@ -259,6 +266,11 @@ impl DataDir {
         write_layout(&self.0.path, next)?;
         *layout = next;
         Ok(())
+    }
+
+    /// Removes the databases that CURRENT does not name. No store may be building one.
+    pub(super) fn remove_leftovers(&self) -> io::Result<()> {
+        remove_leftovers(&self.0.path, self.layout())
     }
 
     pub(super) fn lives(&self) -> &Lives {
@@ -351,6 +363,7 @@ fn lock(path: &Path) -> Result<File, DirError> {
         }
         Err(error) => return Err(unwritable(path, "lock LOCK")(error.into())),
     }
+    super::ballast::make_room(path).map_err(unwritable(path, "free the ballast"))?;
     let written = file
         .set_len(0)
         .and_then(|()| file.rewind())
@@ -364,13 +377,14 @@ fn read_layout(file: &Path) -> Result<Option<Layout>, DirError> {
     let Some(record) = Record::read_up_to(file, "current", FORMAT)? else { return Ok(None) };
     let parse = || -> Result<Layout, RecordError> {
         let log = LogFormat::parse(record.text("log")?).ok_or(RecordError::Field("log"))?;
-        Ok(Layout { log, generation: record.number("state")? })
+        let layout = Layout { log, generation: record.number("state")?, is_legacy: false };
+        Ok(Layout { is_legacy: record.version < FORMAT && !layout.is_empty(), ..layout })
     };
     parse().map(Some).map_err(bad(file))
 }
 
 fn write_layout(path: &Path, layout: Layout) -> io::Result<()> {
-    let format = if layout.log == LogFormat::Files { FORMAT } else { FIRST_FORMAT };
+    let format = if layout.is_empty() || layout.is_legacy { FIRST_FORMAT } else { FORMAT };
     let fields = [("log", layout.log.name().to_owned()), ("state", layout.generation.to_string())];
     Record::new(format, &fields).write(&path.join(CURRENT), "current")
 }
@@ -383,7 +397,7 @@ fn first_layout(path: &Path, has_identity: bool) -> Result<Layout, DirError> {
     }
     for name in names(path).map_err(unwritable(path, "list the directory"))? {
         if is_database(&name) {
-            // The first release has a file of this name in each of its databases.
+            // sled has a file of this name in each database.
             let is_database = |path: &Path| path.join("conf").is_file();
             let found = path.join(&name);
             let is_ours = name == LOG || is_database(&found) || is_database(&found.join("bodies"));
@@ -394,7 +408,7 @@ fn first_layout(path: &Path, has_identity: bool) -> Result<Layout, DirError> {
             });
         }
     }
-    let layout = Layout { log: LogFormat::None, generation: 0 };
+    let layout = Layout { log: LogFormat::None, generation: 0, is_legacy: false };
     write_layout(path, layout).map_err(unwritable(path, "write CURRENT"))?;
     Ok(layout)
 }
@@ -405,8 +419,8 @@ fn remove_leftovers(path: &Path, layout: Layout) -> io::Result<()> {
         let is_log = (name == LOG && layout.log != LogFormat::Files)
             || (name == OLD_LOG && layout.log != LogFormat::Sled);
         let is_state = generation(&name).is_some_and(|found| found != layout.generation);
-        if is_log || is_state || name.starts_with(".sync-proof-") {
-            tracing::info!(name, "removing leftovers of an interrupted step");
+        if is_log || is_state || name == "raft-log.new" || name.starts_with(".sync-proof-") {
+            tracing::info!(name, "removing data that is no longer in use");
             fs::remove_dir_all(path.join(name))?;
         } else if UNFINISHED.contains(&name.as_str()) {
             fs::remove_file(path.join(name))?;
@@ -421,7 +435,7 @@ fn names(path: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Whether a node calls its log or a state so.
-fn is_database(name: &str) -> bool {
+pub(super) fn is_database(name: &str) -> bool {
     name == LOG || name == OLD_LOG || generation(name).is_some()
 }
 

@@ -9,16 +9,15 @@
 //! - What [`LogStore::append`] was given can be read at once, before it is durable.
 //! - A log that lacks anything of what was synced is not opened.
 //!
-//! `tip` writes records (`frame`) to the last of the `files`, `replay` reads them when the log is opened, `tail`
-//! keeps the newest entries in memory, and `old` takes over the log of the first release.
+//! `tip` writes records (`frame`) to the last of the `files`, `replay` reads them when the log is opened, and
+//! `tail` keeps the newest entries in memory.
 
 #[cfg(test)]
 mod crash;
 mod files;
 mod frame;
-mod old;
-mod old_pages;
 mod replay;
+mod salvage;
 mod summary;
 mod tail;
 mod tip;
@@ -26,17 +25,16 @@ mod tip;
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use files::Files;
-use frame::{Kind, Record};
+pub(super) use frame::{Kind, Record};
 use summary::Summary;
 use tail::{TAIL_BYTES_MAX, Tail};
-use tip::Tip;
+pub(super) use tip::Tip;
 
 use super::header::LogFormat;
 use super::queue::{Queue, Thread};
@@ -84,8 +82,6 @@ struct Shared {
     /// Callbacks of the group that is being written; taken by whoever ends it first, the writer or
     /// a fault.
     in_flight: Mutex<Vec<Done>>,
-    /// Of entries, since the log was opened.
-    appended_bytes: AtomicU64,
     group_commits: GroupCommits,
     /// Keeps the data directory locked.
     _dir: DataDir,
@@ -100,27 +96,26 @@ struct Job {
 impl LogStore {
     /// Opens the log of a data directory, or makes it if the directory never had one.
     ///
-    /// `applied_index` is that of the state on disk: a log of the first release is taken over only if it goes
-    /// on to there. Blocks for reading and for some syncs.
-    pub fn open(dir: &DataDir, applied_index: u64) -> Result<(Self, LogStart), StoreError> {
-        Self::open_with(dir, applied_index, TAIL_BYTES_MAX)
+    /// Migrates a directory of an older release first. The second argument is ignored, and stays for programs
+    /// written against those releases. Blocks for reading and for some syncs.
+    pub fn open(dir: &DataDir, _applied_index: u64) -> Result<(Self, LogStart), StoreError> {
+        Self::open_with(dir, TAIL_BYTES_MAX)
     }
 
     pub(super) fn open_with(
         dir: &DataDir,
-        applied_index: u64,
         tail_bytes_max: usize,
     ) -> Result<(Self, LogStart), StoreError> {
+        super::legacy::migrate(dir)?;
         let (path, fault) = (dir.log_path(), dir.fault().clone());
         let tip = match dir.layout().log {
             LogFormat::Files => replay::open(&path, fault)?,
             LogFormat::None => Tip::create(&path, fault)?,
-            LogFormat::Sled => old::take_over(dir, &path, applied_index)?,
+            LogFormat::Sled => unreachable!("the migration has replaced it"),
         };
         if dir.layout().log != LogFormat::Files {
             dir.set_layout(|layout| layout.log = LogFormat::Files)
                 .map_err(StoreError::io("write CURRENT for", &path))?;
-            old::remove(dir);
         }
         let tail = recent(&tip, tail_bytes_max).map_err(StoreError::io("read", &path))?;
         let start = start_of(tip.summary(), &tail);
@@ -129,7 +124,6 @@ impl LogStore {
             queue: Queue::new(),
             tail: Mutex::new(tail),
             in_flight: Mutex::new(Vec::new()),
-            appended_bytes: AtomicU64::new(0),
             group_commits: GroupCommits::default(),
             _dir: dir.clone(),
         });
@@ -151,7 +145,6 @@ impl LogStore {
     /// They can be read when this returns, and are durable when `done` is called with success.
     pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
         let bytes = entries.iter().map(|(_, bytes)| bytes.len()).sum();
-        self.0.shared.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let entry = |(index, payload)| Record { kind: Kind::Entry, index, payload };
         self.submit(entries.into_iter().map(entry).collect(), Some(done), bytes);
     }
@@ -240,9 +233,9 @@ impl LogStore {
         (!log.is_empty()).then(|| log.end - 1)
     }
 
-    /// How many bytes of entries were appended since the log was opened.
-    pub fn appended_bytes(&self) -> u64 {
-        self.0.shared.appended_bytes.load(Ordering::Relaxed)
+    /// How many bytes the entries of `range` take in the files, with the other records among them.
+    pub fn bytes_in(&self, range: Range<u64>) -> u64 {
+        self.0.shared.files.index().bytes_in(range)
     }
 
     /// How long the oldest write has been waiting for its sync; zero if none is.

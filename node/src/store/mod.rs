@@ -9,13 +9,14 @@
 //! LIFE            how often this directory was started, how the last start ended, what was forgotten
 //! HEARD           the latest start of each other node
 //! TRUST           the private key of this node, and whether its cluster is secured
+//! ballast/        disk space that a start on a full disk frees
 //! raft-log/       vote and log entries, in files that are written once
-//! state-<n>/      the replicated state, generation n: its rows in files that are written once, and in bodies/ a
-//!                 sled database of its bodies, with the large ones in files beside it
-//! *.corrupt-<n>/  a database that could not be read, set aside
+//! state-<n>/      the replicated state, generation n: a sled database of its rows and small bodies, and in
+//!                 large/ the other bodies
 //! ```
 //!
 //! This module is plain threads and bytes: it knows indexes, rows and bodies, not what they mean.
+//! Only `legacy`, which migrates the formats of older releases, looks into the rows.
 //!
 //! Invariants:
 //! - Nothing is acknowledged before a real sync covers it (see [`sync`]); a power cut of the machine
@@ -30,8 +31,9 @@
 //! Left out: what the bytes mean, snapshots on the wire, free-space policy (only
 //! [`DataDir::free_bytes`] is here).
 
+mod ballast;
 mod bodies;
-mod checkpoints;
+mod building;
 mod damage;
 mod db;
 mod dir_error;
@@ -40,18 +42,18 @@ mod files;
 mod generation;
 mod header;
 mod identity;
+mod legacy;
 mod life;
 mod log;
 mod measures;
 #[cfg(test)]
 mod model;
-mod old_table;
 mod place;
+mod private;
 mod queue;
 mod record;
 mod rewrite;
 mod rows;
-mod snapshot;
 mod state;
 pub mod sync;
 mod table;
@@ -62,7 +64,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use holdfast_machine::grouped;
+
 pub use bodies::{BodyChange, Hash};
+pub use building::Building;
+pub use damage::is_panic_expected;
 pub use dir_error::DirError;
 pub use fault::{Fault, OnFault};
 pub use header::DataDir;
@@ -70,9 +76,8 @@ pub use identity::Identity;
 pub use log::{LogStart, LogStore};
 pub use measures::GroupCommits;
 pub use place::Place;
-pub use snapshot::Building;
+pub use rewrite::{Contents, EachRow};
 pub use state::{Row, RowChange, StateStore};
-pub use table::{AllRows, EachRow};
 pub(crate) use trust::{Network, TrustFile};
 
 pub use crate::lives::HeardOf;
@@ -96,23 +101,13 @@ pub enum StoreError {
         /// The system's answer.
         source: io::Error,
     },
-    /// A database could not be read, even without its caches, and was moved out of the way.
-    #[error("{} is damaged ({cause}) and was set aside as {}", path.display(), aside.display())]
-    Quarantined {
-        /// Where the database was.
-        path: PathBuf,
-        /// Where it is now.
-        aside: PathBuf,
-        /// What the engine said.
-        cause: String,
-    },
     /// A database that this node has used before is gone.
     #[error("{} is missing, although this node has used it before", path.display())]
     Missing {
         /// Where it should be.
         path: PathBuf,
     },
-    /// A database opens, but what is in it contradicts itself.
+    /// A database cannot be read, or contradicts itself.
     #[error("{} is damaged: {cause}", path.display())]
     Corrupt {
         /// The database.
@@ -138,6 +133,19 @@ pub enum StoreError {
         /// The newest version this release knows.
         supported: u8,
     },
+    /// The disk has no room to migrate a directory of an older release.
+    #[error(
+        "migrating {} to format 3 needs {} bytes of free disk space, and {} are free",
+        path.display(), grouped(*needed_bytes), grouped(*free_bytes)
+    )]
+    NoRoom {
+        /// The data directory.
+        path: PathBuf,
+        /// How much the copy may take.
+        needed_bytes: u64,
+        /// How much is free.
+        free_bytes: u64,
+    },
     /// This binary does not turn the engine's flush into a real sync.
     #[error("sync-not-real: flushing a database in {} did not sync it to the disk", path.display())]
     SyncNotReal {
@@ -154,11 +162,10 @@ impl StoreError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Io { .. } => "data-dir-unwritable",
-            Self::Quarantined { .. } | Self::Corrupt { .. } | Self::DamagedOrTorn { .. } => {
-                "store-damaged"
-            }
+            Self::Corrupt { .. } | Self::DamagedOrTorn { .. } => "store-damaged",
             Self::Missing { .. } => "store-missing",
             Self::NewerFormat { .. } => "newer-format",
+            Self::NoRoom { .. } => "no-room-to-migrate",
             Self::SyncNotReal { .. } => "sync-not-real",
             Self::Fault(_) => "disk-failed",
         }
@@ -168,9 +175,10 @@ impl StoreError {
     pub fn help(&self) -> &'static str {
         match self {
             Self::Io { .. } => "check that the data directory is writable and its disk healthy",
-            Self::Quarantined { .. } | Self::Corrupt { .. } | Self::Missing { .. } => {
+            Self::Corrupt { .. } | Self::Missing { .. } => {
                 "do not start this node again from this directory: remove the node from the \
-                 cluster, then join a new one with an empty data directory"
+                 cluster, then join a new one with an empty data directory. If it is the only node, run \
+                 holdfast recover on this directory"
             }
             Self::DamagedOrTorn { .. } => {
                 "if the previous release was killed here or lost power, start it once more, stop it \
@@ -180,6 +188,10 @@ impl StoreError {
             Self::NewerFormat { .. } => {
                 "start the release that wrote this directory. If no newer release has run here, the file \
                  is damaged: remove the node from the cluster, then join a new one"
+            }
+            Self::NoRoom { .. } => {
+                "make room on this disk, then start the node again; until then, the previous release can \
+                 still use the directory"
             }
             Self::SyncNotReal { .. } => {
                 "this binary is broken: its `sync_file_range` is not Holdfast's own; install a \
@@ -192,6 +204,17 @@ impl StoreError {
     /// The same as an error of a write.
     fn into_io(self) -> io::Error {
         if let Self::Io { source, .. } = self { source } else { io::Error::other(self.to_string()) }
+    }
+
+    /// For an error of a read, which may have found damage.
+    fn read(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |error| match error.downcast::<damage::Damaged>() {
+            Ok(damage::Damaged { path, cause }) => Self::Corrupt { path, cause },
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Self::Corrupt { path: path.to_owned(), cause: error.to_string() }
+            }
+            Err(error) => Self::io("read", path)(error),
+        }
     }
 
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {

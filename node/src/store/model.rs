@@ -11,12 +11,36 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{BodyChange, DataDir, Done, Hash, LogStart, LogStore, Pin, RowChange, StateStore};
+use super::{
+    BodyChange, Contents, DataDir, Done, EachRow, Hash, LogStart, LogStore, Pin, RowChange,
+    StateStore,
+};
 
 const SEEDS: std::ops::Range<u64> = 0..6;
 const STEPS: u32 = 400;
 
 type RowMap = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
+
+/// A state for [`StateStore::rewrite`].
+pub(super) struct Modelled {
+    pub(super) index: u64,
+    pub(super) rows: RowMap,
+    pub(super) bodies: Vec<Hash>,
+}
+
+impl Contents for Modelled {
+    fn applied_index(&self) -> u64 {
+        self.index
+    }
+
+    fn rows(&self, each: &mut EachRow<'_>) -> io::Result<()> {
+        self.rows.iter().try_for_each(|(key, value)| each(key, value))
+    }
+
+    fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()> {
+        self.bodies.iter().try_for_each(each)
+    }
+}
 
 fn done(answers: &mpsc::Sender<io::Result<()>>) -> Done {
     let answers = answers.clone();
@@ -45,7 +69,7 @@ fn the_log_is_a_map_from_index_to_entry() {
         let mut data = open(dir.path());
         // So small a tail that most reads go to the files.
         let tail_bytes_max = if seed % 2 == 0 { 0 } else { 2000 };
-        let (mut log, _) = LogStore::open_with(&data, 0, tail_bytes_max).expect("open");
+        let (mut log, _) = LogStore::open_with(&data, tail_bytes_max).expect("open");
         let mut model: BTreeMap<u64, Bytes> = BTreeMap::new();
         let mut next = 0;
         let mut first = 0;
@@ -91,7 +115,7 @@ fn the_log_is_a_map_from_index_to_entry() {
                     drop(data);
                     data = open(dir.path());
                     let start: LogStart;
-                    (log, start) = LogStore::open_with(&data, 0, tail_bytes_max).expect(&at);
+                    (log, start) = LogStore::open_with(&data, tail_bytes_max).expect(&at);
                     assert_eq!(start.first_index, model.keys().next().copied(), "{at}");
                     assert_eq!(start.last_index, model.keys().next_back().copied(), "{at}");
                     assert!(start.last_entry.as_ref() == model.values().next_back(), "{at}");
@@ -158,8 +182,9 @@ fn every_pinned_state_has_its_bodies() {
                     answer.recv().expect("an answer").expect(&at);
                 }
                 10..12 => {
-                    state.write_bodies_anew();
                     state.write(vec![], vec![], header(index), index).expect(&at);
+                    let (rows, bodies) = ([header(index)].into(), model.keys().copied().collect());
+                    state.rewrite(Box::new(Modelled { index, rows, bodies }), 0);
                 }
                 _ => {
                     let mut bodies: Vec<BodyChange> = Vec::new();
@@ -229,10 +254,8 @@ fn the_state_is_a_map_of_rows_at_one_applied_index() {
                     answer.recv().expect("an answer").expect(&at);
                 }
                 10..12 => {
-                    let rows = model.clone();
-                    state.take_rows(Box::new(move |each| {
-                        rows.iter().try_for_each(|(key, value)| each(key, value))
-                    }));
+                    let (index, rows) = (index - 1, model.clone());
+                    state.rewrite(Box::new(Modelled { index, rows, bodies: Vec::new() }), 0);
                 }
                 _ => {
                     let mut batch = Vec::new();

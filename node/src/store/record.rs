@@ -84,21 +84,13 @@ impl Record {
     /// Replaces `path` durably.
     pub(super) fn write(&self, path: &Path, name: &'static str) -> io::Result<()> {
         let aside = path.with_extension("new");
-        self.finish(File::create(&aside)?, &aside, path, name)
-    }
-
-    /// Replaces `path` durably, with a file that only its owner can read.
-    pub(super) fn write_private(&self, path: &Path, name: &'static str) -> io::Result<()> {
-        let aside = path.with_extension("new");
-        let file =
-            File::options().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
-        self.finish(file, &aside, path, name)
+        self.finish(create(&aside)?, &aside, path, name)
     }
 
     /// Replaces `path` durably, with the place of the new file in it, which is returned.
     pub(super) fn write_with_place(mut self, path: &Path, name: &'static str) -> io::Result<Place> {
         let aside = path.with_extension("new");
-        let file = File::create(&aside)?;
+        let file = create(&aside)?;
         let place = Place::from(&file.metadata()?);
         self.fields.insert("file_inode".to_owned(), place.inode.to_string());
         self.fields.insert("file_born".to_owned(), place.born_ns.to_string());
@@ -172,6 +164,11 @@ impl Record {
         }
         Ok(Self { version, fields })
     }
+}
+
+/// Creates an empty file that only its owner can read.
+fn create(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
 }
 
 /// Syncs a directory, so that the names in it survive a power cut.

@@ -1,84 +1,148 @@
-//! Gives back the space that the database of bodies has taken and does not need any more.
+//! Gives back the space that sled has taken and no longer needs.
 //!
-//! The engine fills free parts of its files again, and makes them shorter only when it opens them. So the
-//! bodies move to a new generation, bit by bit, while the old one is in use.
+//! sled fills free parts of its file again, but hardly ever shortens it. So a thread builds a new generation from
+//! a clone of the state, while checkpoints go on in the old one, and then adds what those have changed.
 //!
-//! Invariant: the copy has all that the original has, except for what is still to be copied, and for bodies that
-//! nobody needs but those who still read them: they read the old one. So what each checkpoint says of bodies is
-//! carried out in both, and what changes behind the copying is right all the same.
+//! Invariants:
+//! - The clone is the state of a checkpoint, and the changes of every later checkpoint are noted.
+//! - The new generation has only bodies that its rows name. Readers of an earlier state read the old one.
+//! - The copy ends before the disk has less free space than it was told to leave.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::bodies::Bodies;
-use super::generation::{Generation, discard};
-use super::{DataDir, StoreError};
+use super::bodies::{Bodies, Hash};
+use super::building::{Building, Pause};
+use super::generation::Generation;
+use super::{DataDir, locked};
 
-/// How much is copied before the thread looks at its queue again, in bytes of rows.
-const STEP_BYTES: usize = 256 << 10;
-/// How much is written before it is synced; see `snapshot`.
-const SYNC_EVERY_BYTES: usize = 2 << 20;
+/// The longest pause. Giving up waits for it.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// More than one step of a building takes on the disk.
+const STEP_ROOM_BYTES: u64 = 8 << 20;
+/// How often the thread adds the changes since its last round. The rest is left to the writer.
+const ROUNDS_MAX: usize = 8;
+/// So few changes take the writer no longer than a checkpoint.
+const FEW_CHANGES: usize = 4096;
 
-/// A copy of the bodies in use, in the making.
+/// Takes the key and the value of a row.
+pub type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
+
+/// All that a state consists of.
+pub trait Contents: Send {
+    /// The index of its last entry.
+    fn applied_index(&self) -> u64;
+    /// Calls `each` with every row, the header row among them.
+    fn rows(&self, each: &mut EachRow<'_>) -> io::Result<()>;
+    /// Calls `each` with the hash of every body that the rows name.
+    fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()>;
+}
+
+/// A new generation that is being written.
 pub(super) struct Rewrite {
-    pub(super) bodies: Arc<Bodies>,
-    pub(super) number: u64,
-    pub(super) path: PathBuf,
-    /// Small bodies are still to be copied from this key on; none if only large ones are.
-    from: Option<Vec<u8>>,
-    unsynced: usize,
-    next_step: Instant,
+    thread: JoinHandle<io::Result<Building>>,
+    since: Arc<Mutex<Since>>,
+    is_given_up: Arc<AtomicBool>,
+}
+
+/// What checkpoints have changed, and the new generation does not have yet.
+#[derive(Default)]
+pub(super) struct Since {
+    pub(super) rows: BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>,
+    /// Whether a row names the body now.
+    pub(super) bodies: BTreeMap<Hash, bool>,
 }
 
 impl Rewrite {
-    /// Begins a copy. Blocks for some syncs.
-    pub(super) fn begin(dir: &DataDir, number: u64) -> io::Result<Self> {
-        let (path, bodies) = Generation::begin(dir, number).map_err(StoreError::into_io)?;
-        let (bodies, from) = (Arc::new(bodies), Some(Vec::new()));
-        Ok(Self { bodies, number, path, from, unsynced: 0, next_step: Instant::now() })
-    }
-
-    /// How long the thread may wait before the next step.
-    pub(super) fn pause(&self) -> Duration {
-        self.next_step.saturating_duration_since(Instant::now())
-    }
-
-    /// Copies some more, if it is time; whether all is there now.
-    ///
-    /// An error of the kind `InvalidData` is about what is copied: it is damaged.
-    pub(super) fn step(
-        &mut self,
-        old: &Bodies,
-        is_marked: impl Fn(&[u8]) -> bool,
-    ) -> io::Result<bool> {
-        if !self.pause().is_zero() {
-            return Ok(false);
-        }
-        let began = Instant::now();
-        let is_whole = match &self.from {
-            Some(from) => {
-                self.from = old.copy_some(&self.bodies, from, STEP_BYTES, is_marked)?;
-                false
+    /// Begins to copy a state whose bodies are in `old`, and leaves `spare_bytes` free on the disk.
+    pub(super) fn begin(
+        dir: DataDir,
+        number: u64,
+        state: Box<dyn Contents>,
+        old: Arc<Bodies>,
+        spare_bytes: u64,
+    ) -> io::Result<Self> {
+        let (since, is_given_up) = (Arc::<Mutex<Since>>::default(), Arc::<AtomicBool>::default());
+        let (noted, mut pause) =
+            (since.clone(), pause(dir.clone(), spare_bytes, is_given_up.clone()));
+        let build = move || {
+            pause()?;
+            let mut building = Building::begin(&dir, number, pause)?;
+            state.rows(&mut |key, value| building.put_row(key, value))?;
+            state.bodies(&mut |hash| building.copy_body(&old, hash))?;
+            drop(state);
+            building.verify()?;
+            for _ in 0..ROUNDS_MAX {
+                let since = std::mem::take(&mut *locked(&noted));
+                if since.add_to(&mut building, &old)? < FEW_CHANGES {
+                    break;
+                }
             }
-            None => old.share_files(&self.bodies)?,
+            Ok(building)
         };
-        self.unsynced += STEP_BYTES;
-        if is_whole || self.unsynced >= SYNC_EVERY_BYTES {
-            self.bodies.sync()?;
-            self.unsynced = 0;
-        }
-        // Half of one core at most, and half of the disk.
-        self.next_step = Instant::now() + began.elapsed();
-        Ok(is_whole)
+        let thread = thread::Builder::new().name("store-rewrite".to_owned()).spawn(build)?;
+        Ok(Self { thread, since, is_given_up })
+    }
+
+    /// Notes the changes of a checkpoint that is durable.
+    pub(super) fn note(&self, change: impl FnOnce(&mut Since)) {
+        change(&mut locked(&self.since));
+    }
+
+    /// Whether [`Rewrite::finish`] would not wait for the thread.
+    pub(super) fn is_ready(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    /// Returns the new generation, which has everything that `old` has.
+    pub(super) fn finish(self, old: &Generation) -> io::Result<Generation> {
+        let mut building =
+            self.thread.join().map_err(|_| io::Error::other("its thread has panicked"))??;
+        building.hurry();
+        locked(&self.since).add_to(&mut building, &old.bodies)?;
+        building.finish(old.applied_index)
     }
 
     /// Removes what was copied.
     pub(super) fn give_up(self) {
-        drop(self.bodies);
-        discard(&self.path);
+        self.is_given_up.store(true, Ordering::Relaxed);
+        // Either outcome has dropped the building.
+        drop(self.thread.join());
     }
+}
+
+impl Since {
+    /// Returns how many changes there were.
+    fn add_to(&self, building: &mut Building, old: &Bodies) -> io::Result<usize> {
+        for (key, value) in &self.rows {
+            building.change_row(key, value.as_deref())?;
+        }
+        for (hash, is_named) in &self.bodies {
+            if *is_named { building.copy_body(old, hash)? } else { building.remove_body(hash)? }
+        }
+        Ok(self.rows.len() + self.bodies.len())
+    }
+}
+
+/// Leaves half of the time to others, and looks whether the copy may go on.
+fn pause(dir: DataDir, spare_bytes: u64, is_given_up: Arc<AtomicBool>) -> Pause {
+    let mut began = Instant::now();
+    Box::new(move || {
+        thread::sleep(began.elapsed().min(PAUSE_MAX));
+        began = Instant::now();
+        if is_given_up.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        if dir.free_bytes()? < spare_bytes.saturating_add(STEP_ROOM_BYTES) {
+            let what = format!("it would leave less than {spare_bytes} bytes free on the disk");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, what));
+        }
+        Ok(())
+    })
 }
 
 #[cfg(test)]
@@ -86,8 +150,9 @@ mod tests {
     use std::path::Path;
     use std::sync::mpsc;
 
+    use super::super::BodyChange;
+    use super::super::model::Modelled;
     use super::super::state::{Row, RowChange, StateStore};
-    use super::super::{BodyChange, Hash};
     use super::*;
 
     const BODIES: u32 = 1_000;
@@ -123,6 +188,16 @@ mod tests {
         state.pins().publish(index);
     }
 
+    /// The state at index 2.
+    fn left() -> Box<dyn Contents> {
+        let rows = [header(2), (Arc::from([1]), header(2).1)].into();
+        Box::new(Modelled {
+            index: 2,
+            rows,
+            bodies: (0..LEFT).map(|number| body(number).0).collect(),
+        })
+    }
+
     fn wait(what: &str, is_so: impl Fn() -> bool) {
         let give_up = Instant::now() + Duration::from_secs(60);
         while !is_so() {
@@ -138,6 +213,17 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_that_would_use_the_spare_space_ends_and_leaves_nothing() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let dir = DataDir::open(temp.path(), Arc::new(|fault| panic!("{fault}"))).expect("open");
+        let old = Generation::create(&dir, 1).expect("create");
+        let rewrite = Rewrite::begin(dir, 2, left(), old.bodies.clone(), u64::MAX).expect("begin");
+        let error = rewrite.finish(&old).err().expect("refused");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        assert!(!temp.path().join("state-2").exists());
+    }
+
+    #[test]
     fn space_comes_back_while_bodies_are_read() {
         let temp = tempfile::tempdir().expect("a directory");
         let generation = |number: u32| temp.path().join(format!("state-{number}"));
@@ -145,10 +231,10 @@ mod tests {
         write(&state, 1, (0..BODIES).map(body).map(|(hash, bytes)| (hash, Some(bytes))).collect());
         let reader = state.pins().pin(1);
         write(&state, 2, (LEFT..BODIES).map(|number| (body(number).0, None)).collect());
-        let (_, before) = state.disk_bytes();
+        let before = state.disk_bytes();
         assert!(before > u64::from(BODIES) * BODY_BYTES as u64, "{before}");
 
-        state.write_bodies_anew();
+        state.rewrite(left(), 0);
         // What comes and goes meanwhile does so in both.
         for number in BODIES..BODIES + 20 {
             let (hash, bytes) = body(number);
@@ -156,7 +242,7 @@ mod tests {
             let came = (hash, Some(bytes));
             write(&state, u64::from(number), [Some(came), gone].into_iter().flatten().collect());
         }
-        wait("the new generation is used", || state.disk_bytes().1 < before / 3);
+        wait("the new generation is used", || state.disk_bytes() < before / 3);
         assert_readable(&state, 0..BODIES);
         assert!(generation(1).exists(), "somebody reads it");
         drop(reader);

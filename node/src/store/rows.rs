@@ -95,7 +95,7 @@ impl ReadError {
     /// The same, for the database in `path`.
     pub(super) fn at(self, path: &Path) -> StoreError {
         match self {
-            Self::Io(error) => StoreError::io("read", path)(error),
+            Self::Io(error) => StoreError::read(path)(error),
             Self::Row(error) => error.at(path),
         }
     }

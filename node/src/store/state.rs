@@ -16,20 +16,20 @@
 //!   fails, and nothing else does.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::bodies::{BodyChange, Hash, Readable};
-use super::damage::Damage;
+use super::building::Building;
+use super::damage::{self, Damage};
 use super::generation::{Generation, check_row};
 use super::queue::{LOOK_EVERY, Queue, Thread};
+use super::rewrite::Contents;
 use super::rows::LARGE_BYTES;
-use super::snapshot::Building;
-use super::table::AllRows;
 use super::writer::Writer;
-use super::{DataDir, Done, StoreError, locked};
+use super::{DataDir, Done, StoreError, legacy, locked};
 use crate::pins::Pins;
 
 /// Key and value of a row.
@@ -49,7 +49,7 @@ pub struct RowChange {
 /// How much may wait in the queue while a checkpoint is being written, in bytes of rows and weight of bodies.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A byte of a body counts as much as so many of rows. Rows are in memory anyway, and waiting costs
-/// them little; bodies are to take little of it, so few of them make a checkpoint or a full queue.
+/// them little; bodies are to take little of it, so few of them fill the queue.
 const BODY_WEIGHT: usize = 32;
 const CONTAINER_BYTES: usize = 64;
 
@@ -68,29 +68,17 @@ pub(super) struct Shared {
     pub(super) queue: Queue<Job>,
     pub(super) synced_index: AtomicU64,
     pub(super) checkpoints: AtomicU64,
-    pub(super) disk: Disk,
-    /// Whether all rows are to be written anew, and have yet to be handed over.
-    wants_rows: AtomicBool,
+    /// Of the writes that the thread has yet to take in.
+    pub(super) queued_bytes: AtomicU64,
+    /// What the database takes on the disk.
+    pub(super) disk_bytes: AtomicU64,
     /// Callbacks that wait for the checkpoint that is being written.
     pub(super) in_flight: Mutex<Vec<Done>>,
     pub(super) readable: Readable,
-    damage: Damage,
+    pub(super) damage: Damage,
     pub(super) pins: Pins,
     /// The number of the next generation that is built.
-    next_generation: AtomicU64,
-}
-
-/// What files take, in bytes.
-#[derive(Default)]
-pub(super) struct Disk {
-    pub(super) rows: AtomicU64,
-    pub(super) bodies: AtomicU64,
-}
-
-impl Disk {
-    pub(super) fn get(&self) -> (u64, u64) {
-        (self.rows.load(Ordering::Relaxed), self.bodies.load(Ordering::Relaxed))
-    }
+    pub(super) next_generation: AtomicU64,
 }
 
 pub(super) enum Job {
@@ -99,13 +87,15 @@ pub(super) enum Job {
         bodies: Vec<BodyChange>,
         header: Row,
         applied_index: u64,
+        bytes: u64,
     },
     Sync(Done),
     Swap(Box<Generation>, Done),
-    /// Writes all rows anew, which are those of the last write.
-    WriteRowsAnew(AllRows),
-    /// Moves the bodies to a new generation of this number, where their database takes less space.
-    WriteBodiesAnew(u64),
+    Mend(Hash, Arc<[u8]>, Done),
+    Rewrite {
+        state: Box<dyn Contents>,
+        spare_bytes: u64,
+    },
 }
 
 impl StateStore {
@@ -113,10 +103,11 @@ impl StateStore {
     pub const FILE_BYTES_MIN: u64 = LARGE_BYTES as u64;
 
     /// Opens the state of a data directory and reads all rows, or makes an empty state if the
-    /// directory never had one.
+    /// directory never had one. Migrates a directory of an older release first.
     ///
     /// The rows come in key order, the header row among them.  Blocks for reading and some syncs.
     pub fn open(dir: &DataDir) -> Result<(Self, Vec<Row>), StoreError> {
+        legacy::migrate(dir)?;
         let number = dir.layout().generation;
         let (generation, rows) = if number == 0 {
             let generation = Generation::create(dir, 1)?;
@@ -124,18 +115,18 @@ impl StateStore {
                 .map_err(StoreError::io("write CURRENT in", dir.path()))?;
             (generation, Vec::new())
         } else {
-            Generation::open(dir, number)?
+            damage::loading(&dir.state_path(number), || Generation::open(dir, number))?
         };
-        let pins = Pins::default();
-        let applied_index = generation.table.applied_index();
+        let (pins, disk_bytes) = (Pins::default(), generation.bodies.db().disk_bytes());
+        let applied_index = generation.applied_index;
         pins.publish(applied_index);
         let shared = Arc::new(Shared {
             dir: dir.clone(),
             queue: Queue::new(),
             synced_index: AtomicU64::new(applied_index),
             checkpoints: AtomicU64::new(0),
-            disk: Disk::default(),
-            wants_rows: AtomicBool::new(false),
+            queued_bytes: AtomicU64::new(0),
+            disk_bytes: AtomicU64::new(disk_bytes.map_err(StoreError::io("look at", dir.path()))?),
             in_flight: Mutex::new(Vec::new()),
             readable: Readable::new(generation.bodies.clone()),
             damage: Damage::default(),
@@ -179,15 +170,23 @@ impl StateStore {
                 .map_err(|cause| fault.fail("write a body", &cause))?;
         }
         shared.readable.add(&bodies, applied_index);
-        let bytes = weight(&rows, &bodies);
-        let job = Job::Write { rows, bodies, header: header_row, applied_index };
-        let pushed = shared.queue.push_bounded(job, bytes, QUEUE_BYTES_MAX);
+        let (bytes, weight) =
+            (weight(&rows, &bodies, 1) as u64, weight(&rows, &bodies, BODY_WEIGHT));
+        shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let job = Job::Write { rows, bodies, header: header_row, applied_index, bytes };
+        let pushed = shared.queue.push_bounded(job, weight, QUEUE_BYTES_MAX);
         pushed.map_err(|_| shared.closed())
     }
 
     /// Whether so much waits for the disk that [`StateStore::write`] would block.
     pub fn is_full(&self) -> bool {
         self.0.shared.queue.is_full(QUEUE_BYTES_MAX)
+    }
+
+    /// How many bytes of rows and bodies wait for the disk, apart from the few that the next checkpoint has
+    /// collected.
+    pub fn unsynced_bytes(&self) -> u64 {
+        self.0.shared.queued_bytes.load(Ordering::Relaxed)
     }
 
     /// How long [`StateStore::write`] has been waiting for the disk; zero if it is not.
@@ -218,6 +217,22 @@ impl StateStore {
         self.0.shared.damage.is_known(hash)
     }
 
+    /// The bodies whose last read found their copy damaged.
+    pub fn damaged(&self) -> Vec<Hash> {
+        self.0.shared.damage.known()
+    }
+
+    /// Stores a body again if this node's copy is known to be damaged; it is durable when `done` is called with
+    /// success.
+    pub fn mend_body(&self, bytes: Arc<[u8]>, done: Done) {
+        let hash = *blake3::hash(&bytes).as_bytes();
+        if self.is_damaged(&hash) {
+            self.0.shared.submit(Job::Mend(hash, bytes, done))
+        } else {
+            done(Ok(()))
+        }
+    }
+
     /// Calls `listener` with the text of each damaged body that is met; it must not block.
     pub fn on_damage(&self, listener: Box<dyn Fn(&str) + Send + Sync>) {
         self.0.shared.damage.listen(listener);
@@ -239,37 +254,17 @@ impl StateStore {
         self.0.shared.checkpoints.load(Ordering::Relaxed)
     }
 
-    /// What the rows and the database of bodies take on the disk, in bytes, since the last checkpoint. Large
-    /// bodies are in neither.
-    pub fn disk_bytes(&self) -> (u64, u64) {
-        self.0.shared.disk.get()
+    /// What the database takes on the disk, in bytes, as of the last checkpoint. Large bodies are not in it.
+    pub fn disk_bytes(&self) -> u64 {
+        self.0.shared.disk_bytes.load(Ordering::Relaxed)
     }
 
-    /// Has all rows written anew, which makes them as small as they are: [`StateStore::wants_rows`] says so from now
-    /// on.
-    pub fn ask_for_rows(&self) {
-        self.0.shared.wants_rows.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether whoever writes is to call [`StateStore::take_rows`] next.
-    pub fn wants_rows(&self) -> bool {
-        self.0.shared.wants_rows.load(Ordering::Relaxed)
-    }
-
-    /// Takes all rows as they are after the last write, the header row among them. They are written beside what
-    /// else is written.
-    pub fn take_rows(&self, rows: AllRows) {
-        let shared = &self.0.shared;
-        shared.wants_rows.store(false, Ordering::Relaxed);
-        shared.submit(Job::WriteRowsAnew(rows));
-    }
-
-    /// Writes the database of bodies anew while it is in use, which makes it as small as they are. Does nothing if
-    /// that is under way.
-    pub fn write_bodies_anew(&self) {
-        let shared = &self.0.shared;
-        let number = shared.next_generation.fetch_add(1, Ordering::Relaxed);
-        shared.submit(Job::WriteBodiesAnew(number));
+    /// Writes a clone of the state to a new generation, which takes less space, while writes go on. Gives up
+    /// before less than `spare_bytes` are free on the disk.
+    ///
+    /// Does nothing if that is under way, or if `state` is not that of the last write.
+    pub fn rewrite(&self, state: Box<dyn Contents>, spare_bytes: u64) {
+        self.0.shared.submit(Job::Rewrite { state, spare_bytes });
     }
 
     /// Begins another state, to be filled and then installed.  Blocks for some syncs.
@@ -277,7 +272,7 @@ impl StateStore {
         let shared = &self.0.shared;
         shared.dir.fault().check()?;
         let number = shared.next_generation.fetch_add(1, Ordering::Relaxed);
-        Building::begin(&shared.dir, number)
+        Building::begin(&shared.dir, number, Box::new(|| Ok(())))
     }
 
     /// Replaces everything by a state that was taken at `applied_index`: these rows, and the bodies
@@ -288,14 +283,19 @@ impl StateStore {
     /// in use.  Blocks for all of this; nothing may be written from before this call until it returns.
     pub fn install(
         &self,
-        building: Building,
+        mut building: Building,
         rows: impl Iterator<Item = io::Result<Row>>,
         header_row: Row,
         applied_index: u64,
     ) -> io::Result<()> {
         let shared = &self.0.shared;
         shared.dir.fault().check()?;
-        let generation = building.finish(rows, header_row, applied_index)?;
+        for row in rows.chain([Ok(header_row)]) {
+            let (key, value) = row?;
+            building.put_row(&key, &value)?;
+        }
+        building.verify()?;
+        let generation = building.finish(applied_index)?;
         let (send, receive) = std::sync::mpsc::channel();
         let done: Done = Box::new(move |outcome| {
             // The receiver is below; it gives up only after a fault.
@@ -343,11 +343,6 @@ impl Shared {
         }
     }
 
-    /// Makes a fault of an error while the rows were written.
-    pub(super) fn is_written<T>(&self, written: io::Result<T>) -> io::Result<T> {
-        written.map_err(|error| self.dir.fault().fail("write the rows of the state", &error))
-    }
-
     pub(super) fn closed(&self) -> io::Error {
         let text = self.dir.fault().text();
         io::Error::other(text.unwrap_or_else(|| "the state store is closed".to_owned()))
@@ -378,15 +373,17 @@ impl Shared {
 impl Job {
     pub(super) fn finish(self, outcome: io::Result<()>) {
         match self {
-            Self::Write { .. } | Self::WriteRowsAnew(_) | Self::WriteBodiesAnew(_) => {}
-            Self::Sync(done) | Self::Swap(_, done) => done(outcome),
+            Self::Write { .. } | Self::Rewrite { .. } => {}
+            Self::Sync(done) | Self::Swap(_, done) | Self::Mend(_, _, done) => done(outcome),
         }
     }
 }
 
-/// What a write costs in the queue.
-fn weight(rows: &[RowChange], bodies: &[BodyChange]) -> usize {
-    let of_body = |(_, bytes): &BodyChange| body_weight(bytes.as_ref().map_or(0, |b| b.len()));
+/// What a write costs if a byte of a body counts `body_weight` times.
+fn weight(rows: &[RowChange], bodies: &[BodyChange], body_weight: usize) -> usize {
+    let of_body = |(hash, bytes): &BodyChange| {
+        row_weight(hash, None) + bytes.as_ref().map_or(0, |bytes| bytes.len() * body_weight)
+    };
     let of_row = |row: &RowChange| row_weight(&row.key, row.value.as_deref());
     rows.iter().map(of_row).sum::<usize>() + bodies.iter().map(of_body).sum::<usize>()
 }
@@ -394,9 +391,4 @@ fn weight(rows: &[RowChange], bodies: &[BodyChange]) -> usize {
 /// What a row costs that waits for the disk, with something for its containers.
 pub(super) fn row_weight(key: &[u8], value: Option<&[u8]>) -> usize {
     key.len() + value.map_or(0, <[u8]>::len) + CONTAINER_BYTES
-}
-
-/// What a body of so many bytes costs that waits for the disk.
-pub(super) fn body_weight(bytes: usize) -> usize {
-    size_of::<Hash>() + bytes * BODY_WEIGHT + CONTAINER_BYTES
 }

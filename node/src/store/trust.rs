@@ -65,7 +65,10 @@ impl DataDir {
     /// Replaces TRUST durably. Blocks for two syncs.
     pub(crate) fn write_trust(&self, trust: &TrustFile) -> Result<(), DirError> {
         if trust.network == Network::Secured {
-            self.make_private();
+            // The root of a container's volume often belongs to another user; what is in it is private anyway.
+            if let Err(error) = fs::set_permissions(self.path(), Permissions::from_mode(0o700)) {
+                tracing::debug!("cannot make the data directory private: {error}");
+            }
         }
         let fields = [
             ("network", trust.network.name().to_owned()),
@@ -75,18 +78,8 @@ impl DataDir {
         let mut record = Record::new(FORMAT, &fields);
         record.fields.extend(trust.members.iter().map(|(id, key)| (id.to_string(), key.clone())));
         record
-            .write_private(&self.path().join(NAME), "trust")
+            .write(&self.path().join(NAME), "trust")
             .map_err(unwritable(self.path(), "write TRUST"))
-    }
-
-    /// Keeps other users out, because the log and the state contain the CA's key.
-    fn make_private(&self) {
-        // The root of a container's volume often belongs to another user.
-        if let Err(error) = fs::set_permissions(self.path(), Permissions::from_mode(0o700)) {
-            tracing::warn!(
-                "cannot make the data directory private ({error}); check that no other user can read it"
-            );
-        }
     }
 }
 

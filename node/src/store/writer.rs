@@ -1,8 +1,7 @@
 //! The thread that writes the state: checkpoints, and what nobody reads any more.
 //!
 //! Invariants:
-//! - A checkpoint is everything up to one applied entry, rows and bodies: all of it, or nothing. It is in the table
-//!   before the database of bodies is changed, and the next one comes after that.
+//! - A checkpoint is everything up to one applied entry, rows and bodies: all of it, or nothing.
 //! - A body goes only once nobody sees a state that names it; until then it is marked, in the same
 //!   checkpoint that removes its last name, so that it goes after a crash.
 //! - A large body is in its file before the checkpoint that names it begins. After a crash in between it
@@ -11,16 +10,15 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::bodies::{Action, Bodies, BodyChange, Hash};
+use super::db::Changes;
 use super::generation::{Generation, discard};
-use super::rewrite::Rewrite;
-use super::state::{Job, Row, RowChange, Shared, body_weight, row_weight};
-use super::table::{AllRows, NewRow, NewRows};
+use super::rewrite::{Contents, Rewrite};
+use super::state::{Job, Row, RowChange, Shared, row_weight};
 use super::{Done, locked};
 
 /// How often the queue is emptied, and bodies are looked for that nobody reads any more.
@@ -31,8 +29,14 @@ const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
 /// Or as soon as so many rows have changed, one that changes often each time: a node that was killed applies the
 /// log from the last checkpoint on, which takes a fraction of a second then.
 const CHECKPOINT_CHANGES: usize = 1 << 16;
-/// Or as soon as this much is collected, in bytes of rows and weight of bodies.
-const CHECKPOINT_BYTES: usize = 32 << 20;
+/// Or as soon as so many different rows and bodies are collected, or so many bytes of them. Small bodies cannot be
+/// read while sled applies a batch, and it frees no memory meanwhile.
+const CHECKPOINT_ROWS: usize = 4096;
+const CHECKPOINT_BYTES: usize = 2 << 20;
+/// What the removal of a stored body counts for; its size is not known here.
+const REMOVED_BODY_BYTES: usize = 4 << 10;
+/// How long after a failed attempt the state is written anew again.
+const REWRITE_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// How many bodies are removed between two looks at the queue.
 const REMOVALS_MAX: usize = 256;
 
@@ -46,30 +50,33 @@ pub(super) struct Writer {
     /// In order.
     retired: VecDeque<Retired>,
     rewrite: Option<Rewrite>,
-    /// Whether bodies cannot be copied, since something is damaged.
-    cannot_rewrite: bool,
+    rewrite_failed: Option<Instant>,
 }
 
 /// Bodies of an earlier generation that somebody may still read.
 struct Retired {
     bodies: Arc<Bodies>,
-    path: PathBuf,
     /// The index from which on nobody does.
     unread_from: u64,
 }
-
-/// What a checkpoint does with one body.
-type BodyAction<'a> = (&'a Hash, Action<'a>);
 
 /// What the next checkpoint will write.
 #[derive(Default)]
 struct Pending {
     /// The newest value of each.
-    rows: NewRows,
+    rows: BTreeMap<Arc<[u8]>, NewRow>,
     bodies: BTreeMap<Hash, Body>,
     bytes: usize,
     changes: usize,
     applied_index: Option<u64>,
+}
+
+/// What becomes of a row.
+struct NewRow {
+    /// None if it is removed.
+    value: Option<Arc<[u8]>>,
+    /// Whether the database does not have it.
+    is_new: bool,
 }
 
 /// What becomes of a body.
@@ -124,7 +131,7 @@ impl Writer {
             marked: Marked::default(),
             retired: VecDeque::new(),
             rewrite: None,
-            cannot_rewrite: false,
+            rewrite_failed: None,
         }
     }
 
@@ -135,9 +142,9 @@ impl Writer {
             let outcome = outcome
                 .and_then(|()| self.checkpoint_if_due(taken.closed))
                 .and_then(|()| self.remove_unread())
-                .and_then(|()| self.use_new_base())
-                .and_then(|()| self.rewrite_some());
-            if outcome.is_err() {
+                .and_then(|()| self.finish_rewrite());
+            if let Err(error) = outcome {
+                self.shared.dir.fault().fail("write the state", &error);
                 self.shared.fail_all();
                 for job in taken.jobs {
                     job.finish(Err(self.shared.closed()));
@@ -153,11 +160,11 @@ impl Writer {
 
     /// When there is something to do, even if nothing comes.
     fn due(&self) -> Option<Duration> {
-        if let Some(rewrite) = &self.rewrite {
-            return Some(rewrite.pause().min(LOOK_EVERY));
+        if self.marked.order.front().is_some_and(|(at, _)| self.shared.pins.are_behind(*at)) {
+            return Some(Duration::ZERO);
         }
         let is_waiting = self.pending.applied_index.is_some()
-            || self.generation.table.has_new_base()
+            || self.rewrite.is_some()
             || !self.marked.order.is_empty()
             || !self.retired.is_empty();
         is_waiting.then_some(LOOK_EVERY)
@@ -167,18 +174,27 @@ impl Writer {
     fn work(&mut self, jobs: &mut VecDeque<Job>) -> io::Result<()> {
         while let Some(job) = jobs.pop_front() {
             match job {
-                Job::Write { rows, bodies, header, applied_index } => {
+                Job::Write { rows, bodies, header, applied_index, bytes } => {
                     self.check_order(applied_index)?;
                     let bodies = self.put_files(bodies, applied_index)?;
+                    // A small value removes the parts of a large one, too.
+                    let parts = |row: &RowChange| {
+                        self.generation
+                            .table
+                            .parts_bytes(&row.key)
+                            .saturating_sub(row.value.as_ref().map_or(0, |value| value.len()))
+                    };
+                    self.pending.bytes += rows.iter().map(parts).sum::<usize>();
                     self.pending.add(rows, bodies, header, applied_index);
                     if self.pending.is_large() {
                         self.checkpoint()?;
                     }
+                    self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
                 }
                 Job::Sync(done) => locked(&self.shared.in_flight).push(done),
                 Job::Swap(generation, done) => self.swap_in(*generation, done)?,
-                Job::WriteRowsAnew(rows) => self.begin_base(rows)?,
-                Job::WriteBodiesAnew(number) => self.begin_rewrite(number)?,
+                Job::Mend(hash, bytes, done) => done(self.mend(&hash, &bytes)),
+                Job::Rewrite { state, spare_bytes } => self.begin_rewrite(state, spare_bytes)?,
             }
         }
         Ok(())
@@ -207,12 +223,17 @@ impl Writer {
 
     /// Refuses to go back: the rows of two applied indexes would mix.
     fn check_order(&self, applied_index: u64) -> io::Result<()> {
-        let last = self.pending.applied_index.unwrap_or(self.generation.table.applied_index());
+        let last = self.last_index();
         if applied_index >= last {
             return Ok(());
         }
         let cause = format!("applied index {applied_index} comes after {last}");
         Err(self.shared.dir.fault().fail("write the state", &cause))
+    }
+
+    /// The applied index of the last write.
+    fn last_index(&self) -> u64 {
+        self.pending.applied_index.unwrap_or(self.generation.applied_index)
     }
 
     fn checkpoint_if_due(&mut self, closing: bool) -> io::Result<()> {
@@ -232,40 +253,31 @@ impl Writer {
         self.last_checkpoint = Instant::now();
         let pending = std::mem::take(&mut self.pending);
         let Some(applied_index) = pending.applied_index else { return Ok(()) };
-        let pins = &self.shared.pins;
-        let actions: Vec<BodyAction<'_>> = pending
-            .bodies
-            .iter()
-            .flat_map(|(hash, body)| {
-                let actions = match body {
-                    Body::Comes(came) => [Some(came.action()), None],
-                    Body::Goes { at, .. } if pins.are_behind(*at) => [Some(Action::Remove), None],
-                    Body::Goes { came, .. } => {
-                        [came.as_ref().map(Came::action), Some(Action::Mark)]
-                    }
-                };
-                actions.into_iter().flatten().map(move |action| (hash, action))
-            })
-            .collect();
-        let generation = &mut self.generation;
-        if !actions.is_empty() {
-            generation.bodies.sync_files()?;
+        let (generation, mut changes) = (&mut self.generation, Changes::default());
+        for (key, row) in &pending.rows {
+            generation.table.stage(&mut changes, key, row.value.as_deref());
         }
-        let written = generation.table.checkpoint(&actions, &pending.rows, applied_index);
-        self.shared.is_written(written)?;
-        let copy = self.rewrite.as_ref().map(|rewrite| &rewrite.bodies);
-        for bodies in [Some(&generation.bodies), copy].into_iter().flatten() {
-            for (hash, action) in &actions {
-                bodies.carry_out(hash, *action)?;
-            }
-            if !actions.is_empty() {
-                bodies.sync()?;
+        for (hash, body) in &pending.bodies {
+            let is_unread =
+                |at| self.shared.pins.are_behind(at) && !generation.bodies.is_in_file(hash);
+            let actions = match body {
+                Body::Comes(came) => [Some(came.action()), None],
+                Body::Goes { at, .. } if is_unread(*at) => [Some(Action::Remove), None],
+                Body::Goes { came, .. } => [came.as_ref().map(Came::action), Some(Action::Mark)],
+            };
+            for action in actions.into_iter().flatten() {
+                generation.bodies.stage(&mut changes, hash, action)?;
+                self.marked.note(hash, action, applied_index);
             }
         }
-        for (hash, action) in &actions {
-            self.marked.note(hash, *action, applied_index);
+        generation.commit(changes, applied_index)?;
+        if let Some(rewrite) = &self.rewrite {
+            let is_named = |(hash, body)| (hash, matches!(body, Body::Comes(_)));
+            rewrite.note(|since| {
+                since.rows.extend(pending.rows.into_iter().map(|(key, row)| (key, row.value)));
+                since.bodies.extend(pending.bodies.into_iter().map(is_named));
+            });
         }
-        self.shared.is_written(generation.remove_old_table(&self.shared.dir))?;
         self.note_disk_bytes()?;
         self.shared.readable.written(applied_index);
         self.shared.synced_index.store(applied_index, Ordering::Release);
@@ -280,9 +292,6 @@ impl Writer {
         let unread: Vec<Hash> = marked.take(REMOVALS_MAX).collect();
         if !unread.is_empty() {
             self.generation.bodies.remove(&unread)?;
-            if let Some(rewrite) = &self.rewrite {
-                rewrite.bodies.remove(&unread)?;
-            }
         }
         while let Some(Retired { bodies, unread_from, .. }) = self.retired.front()
             && pins.are_behind(*unread_from)
@@ -292,94 +301,61 @@ impl Writer {
             if Arc::strong_count(bodies) > 1 {
                 break;
             }
-            if let Some(Retired { bodies, path, .. }) = self.retired.pop_front() {
-                drop(bodies);
-                discard(&path);
-            }
+            let path = bodies.db().path().to_owned();
+            self.retired.pop_front();
+            discard(&path);
         }
         Ok(())
     }
 
-    /// Begins to write all rows anew, as they are after the last write.
-    fn begin_base(&mut self, rows: AllRows) -> io::Result<()> {
-        if self.generation.table.has_new_base() || self.rewrite.is_some() {
+    fn mend(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
+        self.generation.bodies.put_file(hash, bytes)?;
+        self.generation.bodies.sync_files()?;
+        if let Some(rewrite) = &self.rewrite {
+            rewrite.note(|since| _ = since.bodies.entry(*hash).or_insert(true));
+        }
+        self.shared.damage.note(hash, &Ok(()));
+        Ok(())
+    }
+
+    fn begin_rewrite(&mut self, state: Box<dyn Contents>, spare_bytes: u64) -> io::Result<()> {
+        let has_failed = self.rewrite_failed.is_some_and(|at| at.elapsed() < REWRITE_AGAIN_AFTER);
+        if self.rewrite.is_some() || has_failed || state.applied_index() != self.last_index() {
             return Ok(());
         }
         self.checkpoint()?;
-        if let Err(error) = self.generation.table.begin_base(rows) {
-            tracing::warn!(%error, "cannot begin to write the state anew; trying again");
+        let number = self.shared.next_generation.fetch_add(1, Ordering::Relaxed);
+        let (dir, old) = (self.shared.dir.clone(), self.generation.bodies.clone());
+        match Rewrite::begin(dir, number, state, old, spare_bytes) {
+            Ok(rewrite) => self.rewrite = Some(rewrite),
+            Err(error) => self.note_failed_rewrite(&error)?,
         }
         Ok(())
     }
 
-    fn use_new_base(&mut self) -> io::Result<()> {
-        let used = self.generation.table.use_new_base();
-        if self.shared.is_written(used)? {
-            self.note_disk_bytes()?;
-            let (bytes, _) = self.shared.disk.get();
-            tracing::debug!(bytes, "the rows of the state were written anew");
-        }
-        Ok(())
-    }
-
-    fn begin_rewrite(&mut self, number: u64) -> io::Result<()> {
-        // The files of rows move with the bodies, and not while they are replaced.
-        let is_busy = self.rewrite.is_some() || self.generation.table.has_new_base();
-        if is_busy || self.cannot_rewrite {
+    /// Uses the new generation if it is ready.
+    fn finish_rewrite(&mut self) -> io::Result<()> {
+        if !self.rewrite.as_ref().is_some_and(Rewrite::is_ready) {
             return Ok(());
         }
-        match Rewrite::begin(&self.shared.dir, number) {
-            Ok(rewrite) => self.rewrite = Some(rewrite),
-            Err(error) => {
-                self.shared.dir.fault().check()?;
-                tracing::warn!(%error, "cannot begin to write stored bodies anew; trying again");
-                discard(&self.shared.dir.state_path(number));
-            }
+        self.checkpoint()?;
+        match self.rewrite.take().map(|rewrite| rewrite.finish(&self.generation)).transpose() {
+            Ok(generation) => generation.map_or(Ok(()), |generation| self.swap(generation)),
+            Err(error) => self.note_failed_rewrite(&error),
         }
+    }
+
+    fn note_failed_rewrite(&mut self, error: &io::Error) -> io::Result<()> {
+        self.shared.dir.fault().check()?;
+        tracing::warn!(%error, "cannot write the state anew, which would give disk space back");
+        self.rewrite_failed = Some(Instant::now());
         Ok(())
-    }
-
-    /// Copies some more bodies to their new generation, and uses that once it has all.
-    fn rewrite_some(&mut self) -> io::Result<()> {
-        let Some(rewrite) = &mut self.rewrite else { return Ok(()) };
-        let marked = &self.marked.at;
-        match rewrite.step(&self.generation.bodies, |hash| marked.contains_key(hash)) {
-            Ok(true) => self.finish_rewrite(),
-            Ok(false) => Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                self.give_rewrite_up(&error);
-                Ok(())
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    fn give_rewrite_up(&mut self, error: &io::Error) {
-        tracing::warn!(%error, "cannot write stored bodies anew, which would give disk space back");
-        self.cannot_rewrite = true;
-        self.end_rewrite();
     }
 
     fn end_rewrite(&mut self) {
         if let Some(rewrite) = self.rewrite.take() {
             rewrite.give_up();
         }
-    }
-
-    fn finish_rewrite(&mut self) -> io::Result<()> {
-        let Some(rewrite) = &self.rewrite else { return Ok(()) };
-        if let Err(error) = self.generation.table.move_to(&rewrite.path) {
-            self.give_rewrite_up(&error);
-            return Ok(());
-        }
-        let Some(Rewrite { bodies, number, path, .. }) = self.rewrite.take() else { return Ok(()) };
-        self.name_generation(number)?;
-        self.shared.readable.prefer(bodies.clone());
-        let (bodies, path) = self.generation.moved(bodies, number, path);
-        // Only those who see an earlier state need what the new one does not have.
-        let unread_from = self.generation.table.applied_index();
-        self.retired.push_back(Retired { bodies, path, unread_from });
-        self.note_disk_bytes()
     }
 
     fn swap_in(&mut self, generation: Generation, done: Done) -> io::Result<()> {
@@ -404,14 +380,14 @@ impl Writer {
             // those who see the old one read its bodies.
             self.checkpoint()?;
         }
-        let index = generation.table.applied_index();
+        let index = generation.applied_index;
         self.name_generation(generation.number)?;
         self.pending = Pending::default();
         self.marked = Marked::default();
         self.shared.readable.prefer(generation.bodies.clone());
         self.shared.synced_index.store(index, Ordering::Release);
-        let Generation { bodies, path, .. } = std::mem::replace(&mut self.generation, generation);
-        self.retired.push_back(Retired { bodies, path, unread_from: index });
+        let Generation { bodies, .. } = std::mem::replace(&mut self.generation, generation);
+        self.retired.push_back(Retired { bodies, unread_from: index });
         self.note_disk_bytes()
     }
 
@@ -424,16 +400,16 @@ impl Writer {
     }
 
     fn note_disk_bytes(&self) -> io::Result<()> {
-        let disk = &self.shared.disk;
-        disk.rows.store(self.generation.table.bytes(), Ordering::Relaxed);
-        disk.bodies.store(self.generation.bodies.disk_bytes()?, Ordering::Relaxed);
+        self.shared.disk_bytes.store(self.generation.bodies.db().disk_bytes()?, Ordering::Relaxed);
         Ok(())
     }
 }
 
 impl Pending {
     fn is_large(&self) -> bool {
-        self.bytes >= CHECKPOINT_BYTES || self.changes >= CHECKPOINT_CHANGES
+        self.rows.len() + self.bodies.len() >= CHECKPOINT_ROWS
+            || self.bytes >= CHECKPOINT_BYTES
+            || self.changes >= CHECKPOINT_CHANGES
     }
 
     fn add(
@@ -449,14 +425,17 @@ impl Pending {
         }
         self.rows.insert(header.0, NewRow { value: Some(header.1), is_new: false });
         for (hash, came) in bodies {
-            self.bytes += body_weight(came.as_ref().map_or(0, Came::bytes));
+            self.bytes += came.as_ref().map_or(0, Came::bytes);
             let body = match came {
                 Some(came) => Body::Comes(came),
                 None => {
                     let came = match self.bodies.remove(&hash) {
                         Some(Body::Comes(came)) => Some(came),
                         Some(Body::Goes { came, .. }) => came,
-                        None => None,
+                        None => {
+                            self.bytes += REMOVED_BODY_BYTES;
+                            None
+                        }
                     };
                     Body::Goes { at: applied_index, came }
                 }

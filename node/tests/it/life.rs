@@ -39,7 +39,7 @@ fn the_latest_start_of_each_node_is_remembered() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = open(temp.path());
     let file = temp.path().join("HEARD");
-    let heard = HeardOf { incarnation: u64::MAX, starts: 3, nonce: 5 };
+    let heard = HeardOf { incarnation: u64::MAX, starts: 3, nonce: 5, had: None };
     assert_eq!(dir.heard(2), None);
     dir.hear(2, heard).expect("write");
     let modified = || fs::metadata(&file).expect("look").modified().expect("a time");
@@ -62,7 +62,7 @@ fn damaged_records_are_refused() {
         let temp = tempfile::tempdir().expect("a directory");
         let dir = open(temp.path());
         dir.begin_life().expect("begin");
-        dir.hear(2, HeardOf { incarnation: 1, starts: 1, nonce: 1 }).expect("write");
+        dir.hear(2, HeardOf { incarnation: 1, starts: 1, nonce: 1, had: None }).expect("write");
         drop(dir);
         let file = temp.path().join(name);
         let text = fs::read_to_string(&file).expect("read");
@@ -70,4 +70,16 @@ fn damaged_records_are_refused() {
         let error = DataDir::open(temp.path(), Arc::new(|_: &str| {})).expect_err("refused");
         assert_eq!(error.code(), "bad-identity", "{error}");
     }
+}
+
+#[test]
+fn a_deleted_heard_is_noticed_until_the_next_life_begins() {
+    let temp = tempfile::tempdir().expect("a directory");
+    assert!(!open(temp.path()).has_lost_heard());
+    open(temp.path()).begin_life().expect("begin");
+    assert!(!open(temp.path()).has_lost_heard());
+    fs::remove_file(temp.path().join("HEARD")).expect("remove");
+    assert!(open(temp.path()).has_lost_heard());
+    open(temp.path()).begin_life().expect("begin");
+    assert!(!open(temp.path()).has_lost_heard());
 }

@@ -36,6 +36,30 @@ fn read_all(log: &LogStore) -> Vec<(u64, Bytes)> {
     log.read(0..u64::MAX, u64::MAX).expect("read")
 }
 
+/// Regression: the bytes were counted from the start of the process, so restarts let the log outgrow its limit.
+// G9
+#[test]
+fn the_bytes_of_entries_are_known_across_files_and_restarts() {
+    const ENTRY_BYTES: u64 = 3 << 20;
+    let temp = tempfile::tempdir().expect("a directory");
+    let (log, _) = open(temp.path());
+    let entry = Bytes::from(vec![7; 3 << 20]);
+    wait(|done| log.append((1..6).map(|index| (index, entry.clone())).collect(), done))
+        .expect("append");
+    let check = |log: &LogStore| {
+        for (range, entries) in [(0..u64::MAX, 5), (2..5, 3), (5..6, 1), (3..3, 0), (6..9, 0)] {
+            // Each has a header of 32 bytes.
+            assert_eq!(log.bytes_in(range.clone()), entries * (ENTRY_BYTES + 32), "{range:?}");
+        }
+    };
+    check(&log);
+    drop(log);
+    let (log, _) = open(temp.path());
+    check(&log);
+    wait(|done| log.purge_to(5, Vec::new(), done)).expect("purge");
+    assert_eq!(log.bytes_in(0..u64::MAX), 0);
+}
+
 #[test]
 fn entries_can_be_read_at_once_and_after_a_restart() {
     let temp = tempfile::tempdir().expect("a directory");

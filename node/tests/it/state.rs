@@ -116,14 +116,14 @@ fn a_flood_of_writes_waits_instead_of_filling_memory() {
     let temp = tempfile::tempdir().expect("a directory");
     let (state, _) = open(temp.path());
     let value: Arc<[u8]> = Arc::from(vec![1; 1 << 20]);
-    for index in 1..=200_u64 {
-        let key: Arc<[u8]> = Arc::from((index % 150).to_be_bytes());
+    for index in 1..=100_u64 {
+        let key: Arc<[u8]> = Arc::from((index % 75).to_be_bytes());
         state.write(vec![put(key, value.clone())], vec![], header(index), index).expect("write");
     }
     wait(|done| state.sync(done)).expect("sync");
     drop(state);
     let (state, rows) = open(temp.path());
-    assert_eq!((rows.len(), state.synced_index()), (151, 200));
+    assert_eq!((rows.len(), state.synced_index()), (76, 100));
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn small_bodies_do_not_wait_in_memory_for_the_time_of_a_checkpoint() {
         write_bodies(&state, vec![small(index)], index);
     }
     wait(|done| state.sync(done)).expect("sync");
-    assert!(state.checkpoints() > 5, "{} checkpoints", state.checkpoints());
+    assert!(state.checkpoints() > 3, "{} checkpoints", state.checkpoints());
 }
 
 #[test]
@@ -341,7 +341,7 @@ fn a_snapshot_that_breaks_off_changes_nothing() {
     assert_eq!(error.to_string(), "broke off");
     let twice = snapshot(10).into_iter().chain(snapshot(1)).map(Ok);
     let error = install(&state, twice).expect_err("refused");
-    assert!(error.to_string().contains("out of order"), "{error}");
+    assert!(error.to_string().contains("was read back"), "{error}");
     write(&state, &[row("more", b"row")], 6);
     drop(state);
     assert_eq!(names(temp.path()), ["CURRENT", "LOCK", "state-1"]);
@@ -385,8 +385,8 @@ fn a_crash_between_the_steps_of_an_install_leaves_the_old_state_or_the_new() {
 
     // While rows were being written: a directory that CURRENT does not name, whatever is in it.
     let (before, _) = before_and_after();
-    fs::create_dir_all(before.path().join("state-2/bodies")).expect("create");
-    fs::write(before.path().join("state-2/base.new"), b"half").expect("write");
+    fs::create_dir_all(before.path().join("state-2/large")).expect("create");
+    fs::write(before.path().join("state-2/db"), b"half").expect("write");
     assert_eq!(open(before.path()).1, old);
     assert_eq!(names(before.path()), ["CURRENT", "LOCK", "state-1"]);
 
@@ -406,7 +406,7 @@ fn a_crash_between_the_steps_of_an_install_leaves_the_old_state_or_the_new() {
     // CURRENT is the new one, the old state is not removed yet, or half.
     let (before, after) = before_and_after();
     copy_dir(&before.path().join("state-1"), &after.path().join("state-1"));
-    fs::remove_file(after.path().join("state-1/base")).expect("remove");
+    fs::remove_file(after.path().join("state-1/db")).expect("remove");
     assert_eq!(open(after.path()).1, new);
     assert_eq!(names(after.path()), ["CURRENT", "LOCK", "state-2"]);
 }

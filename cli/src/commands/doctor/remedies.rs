@@ -49,11 +49,10 @@ pub(super) fn alarm(node: &str, text: &str) -> String {
         "quota-near" | "quota-full" => {
             "delete data, or raise --quota-bytes; see holdfast help quota-full".to_owned()
         }
-        "copy-damaged" => {
-            format!(
-                "holdfast members remove {node}, and join it again with an empty data directory"
-            )
-        }
+        "copy-damaged" => format!(
+            "check the disk of {node}, and bring back the members that are away; if they are all \
+             there, see holdfast help degraded"
+        ),
         "diverged" => "keep the data directories of all nodes, and report this as a bug".to_owned(),
         _ => format!("read the log of {node}; see holdfast help degraded"),
     }

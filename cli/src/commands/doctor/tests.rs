@@ -136,7 +136,7 @@ fn each_alarm_has_its_remedy() {
         ("disk-slow", "check the disk of n3"),
         ("quota-near", "--quota-bytes"),
         ("quota-full", "--quota-bytes"),
-        ("copy-damaged", "members remove n3"),
+        ("copy-damaged", "check the disk of n3"),
         ("diverged", "keep the data directories"),
         ("of-a-later-release", "read the log of n3"),
     ] {

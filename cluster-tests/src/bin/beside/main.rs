@@ -28,14 +28,17 @@ const WARM_UP: Duration = Duration::from_millis(500);
 enum Workload {
     /// Each client writes its own keys.
     Put,
+    /// Each write has a new key.
+    PutNew,
     /// All clients ask for the creation of the same keys, one after the other.
     CreateOnce,
     /// All clients add to one number.
     Add,
 }
 
-const MEASURED: [(Workload, &str, &[u64]); 3] = [
+const MEASURED: [(Workload, &str, &[u64]); 4] = [
     (Workload::Put, "put", &[1, 16, 64, 256]),
+    (Workload::PutNew, "put of new keys", &[64]),
     (Workload::CreateOnce, "create once", &[64]),
     (Workload::Add, "add to one number", &[64]),
 ];
@@ -82,13 +85,14 @@ impl Caller {
     async fn call(&mut self, workload: Workload, client: u64, call: u64) -> anyhow::Result<()> {
         let key = match workload {
             Workload::Put => format!("{client}/{}", call % KEYS),
+            Workload::PutNew => format!("{client}/{call}"),
             Workload::CreateOnce => format!("once {call}"),
             Workload::Add => "number".to_owned(),
         };
         let mut value = format!("{client:08x}{call:016x}").into_bytes();
         value.resize(VALUE_BYTES, b'.');
         match (self, workload) {
-            (Caller::Holdfast { state, object }, Workload::Put) => {
+            (Caller::Holdfast { state, object }, Workload::Put | Workload::PutNew) => {
                 state.set(*object, &key, value).await?;
             }
             (Caller::Holdfast { state, object }, Workload::CreateOnce) => {
@@ -97,7 +101,9 @@ impl Caller {
             (Caller::Holdfast { state, object }, Workload::Add) => {
                 state.add(*object, &key, 1).await?;
             }
-            (Caller::Etcd(client), Workload::Put) => client.put(key.into(), value).await?,
+            (Caller::Etcd(client), Workload::Put | Workload::PutNew) => {
+                client.put(key.into(), value).await?
+            }
             (Caller::Etcd(client), Workload::CreateOnce) => {
                 client.create(key.into(), value).await?
             }
@@ -134,7 +140,7 @@ async fn main() -> anyhow::Result<()> {
         (
             if secured { "with TLS" } else { "other release" }.to_owned(),
             System::Holdfast(cluster),
-            &MEASURED[..1],
+            &MEASURED[..2],
         )
     };
     let systems = [System::Holdfast(Box::new(Cluster::start_three().await?)), other];

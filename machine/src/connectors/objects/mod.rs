@@ -17,7 +17,7 @@
 //!
 //! What a body means, what refers to what, and reading a body: whoever stores bodies reads them.
 
-mod stored;
+pub(crate) mod stored;
 pub(crate) mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -465,6 +465,11 @@ pub fn list(state: &State, namespace: &str, after: u64, filter: &Filter) -> Resu
 /// bytes.
 pub fn chunks(state: &State) -> impl Iterator<Item = Result<(Hash, u64), Fault>> {
     chunks::all(state.view())
+}
+
+/// Whether a state names this chunk.
+pub fn has_chunk(state: &State, hash: Hash) -> Result<bool, Fault> {
+    chunks::has(state.view(), hash)
 }
 
 /// How many uploads there are, those included that are over and have left something behind.

@@ -1,5 +1,7 @@
 //! Raft's own calls to a member. An error is the cause, for people.
 
+use std::sync::Arc;
+
 use futures::{FutureExt as _, StreamExt as _, stream};
 use holdfast_proto::peer;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -19,7 +21,11 @@ impl Way {
     pub(crate) fn appends(&self, requests: mpsc::Receiver<Append>) -> Answers {
         let way = self.clone();
         let opened = async move {
-            let requests = ReceiverStream::new(requests).map(convert::append_to_wire);
+            let roster = Arc::clone(&way.roster);
+            let requests = ReceiverStream::new(requests).map(move |request| {
+                let synced = roster.synced(request.vote.leader_id.term);
+                convert::append_to_wire(request, synced)
+            });
             let opened = way.call(async |line| {
                 let opened = line.rpc().stream_append(line.request(requests)).await?;
                 Ok(opened.map(|answers| (line, answers)))

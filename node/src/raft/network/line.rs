@@ -18,7 +18,6 @@ use tonic::{Code, Status};
 
 use super::dial::deepest_cause;
 use super::{Dialer, MESSAGE_BYTES_MAX};
-use crate::raft::peer::Own;
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant};
 
@@ -40,7 +39,7 @@ pub(crate) mod keys {
 #[derive(Clone)]
 pub(crate) struct Way {
     pub(super) to: u64,
-    roster: Arc<Roster>,
+    pub(super) roster: Arc<Roster>,
     dialer: Dialer,
     /// Held while it is dialled, so that there is one connection.
     line: Arc<tokio::sync::Mutex<Option<Line>>>,
@@ -52,7 +51,7 @@ pub(crate) struct Way {
 #[derive(Clone)]
 pub(crate) struct Line {
     channel: Channel,
-    own: Arc<Own>,
+    roster: Arc<Roster>,
     to: u64,
     incarnation: u64,
     nonce: u64,
@@ -122,7 +121,7 @@ impl Way {
         })?;
         Ok(Line {
             channel,
-            own: Arc::new(self.roster.own().clone()),
+            roster: Arc::clone(&self.roster),
             to: self.to,
             incarnation: hello.incarnation,
             nonce: hello.nonce,
@@ -186,7 +185,7 @@ impl Line {
 
     /// A request that says who sends it, and whom it is for.
     pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
-        let mut request = signed(&self.own, message);
+        let mut request = signed(&self.roster, message);
         let metadata = request.metadata_mut();
         metadata.insert(keys::TO_NODE, MetadataValue::from(self.to));
         metadata.insert(keys::TO_INCARNATION, MetadataValue::from(self.incarnation));
@@ -222,7 +221,8 @@ pub(crate) fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
 }
 
 /// A request that says who sends it.
-fn signed<T>(own: &Own, message: T) -> tonic::Request<T> {
+fn signed<T>(roster: &Roster, message: T) -> tonic::Request<T> {
+    let own = roster.own();
     let mut request = tonic::Request::new(message);
     let metadata = request.metadata_mut();
     let cluster = MetadataValue::try_from(&own.cluster_id);
@@ -230,19 +230,19 @@ fn signed<T>(own: &Own, message: T) -> tonic::Request<T> {
     metadata.insert(keys::NODE, MetadataValue::from(own.node_id));
     metadata.insert(keys::INCARNATION, MetadataValue::from(own.incarnation));
     metadata.insert(keys::NONCE, MetadataValue::from(own.nonce));
-    metadata.insert(keys::STARTS, MetadataValue::from(own.starts));
+    metadata.insert(keys::STARTS, MetadataValue::from(roster.start().starts));
     request
 }
 
 /// Asks who is at the other end of a connection.
 async fn greet(
     channel: &Channel,
-    own: &Own,
+    roster: &Roster,
     greeting: peer::HelloRequest,
     step: Duration,
 ) -> Result<peer::HelloResponse, String> {
     let mut rpc = limited(channel.clone());
-    let hello = rpc.hello(signed(own, greeting));
+    let hello = rpc.hello(signed(roster, greeting));
     match runtime::until(runtime::now() + step, hello).await {
         Some(Ok(answer)) => Ok(answer.into_inner()),
         Some(Err(status)) => Err(cause(&status)),
@@ -260,7 +260,7 @@ pub(super) async fn hello(
 ) -> Result<(Channel, peer::HelloResponse), String> {
     let (channel, key) =
         dialer.peer(endpoint, step).await.map_err(|error| format!("{endpoint}: {error}"))?;
-    let answer = greet(&channel, roster.own(), greeting, step).await;
+    let answer = greet(&channel, roster, greeting, step).await;
     let mut answer = answer.map_err(|cause| format!("{endpoint}: {cause}"))?;
     if let Some(key) = key {
         answer.key = key;

@@ -116,6 +116,18 @@ impl Peers {
         self.call(node, deadline, async |line| line.rpc().digest(line.request(request)).await).await
     }
 
+    /// Another node's copy of a body, if it has an intact one.
+    pub(crate) async fn body(
+        &self,
+        node: u64,
+        hash: &[u8; 32],
+        deadline: Instant,
+    ) -> Result<Option<bytes::Bytes>, PeerError> {
+        let request = peer::BodyRequest { hash: hash.to_vec().into() };
+        let ask = async |line: Line| line.rpc().body(line.request(request)).await;
+        Ok(self.call(node, deadline, ask).await?.body)
+    }
+
     /// How much of another node's disk is free.
     pub(crate) async fn space(
         &self,

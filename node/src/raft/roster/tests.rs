@@ -12,6 +12,7 @@ fn own(node_id: u64, starts: u64) -> Own {
         nonce: 100 * node_id + starts,
         starts,
         peer_endpoint: format!("n{node_id}:7481"),
+        ..Own::default()
     }
 }
 
@@ -89,12 +90,15 @@ fn a_node_in_doubt_first_only_listens() {
     let dir = tempfile::tempdir().expect("a directory");
     let (one, two) = (roster(&dir, 1, 1), roster(&dir, 2, 1));
     let call = caller(&one, Some(2));
-    let allowed =
-        || [Asks::Other, Asks::Store, Asks::Vote].map(|asks| two.admit(&call, asks, false).is_ok());
+    let allowed = || {
+        [Asks::Other, Asks::Store, Asks::Vote, Asks::Stand]
+            .map(|asks| two.admit(&call, asks, false).is_ok())
+    };
     for (trust, expected) in [
-        (Trust::None, [true, false, false]),
-        (Trust::Follows, [true, true, false]),
-        (Trust::Full, [true, true, true]),
+        (Trust::None, [true, false, false, false]),
+        (Trust::Follows, [true, true, false, false]),
+        (Trust::Votes, [true, true, true, false]),
+        (Trust::Full, [true, true, true, true]),
     ] {
         two.set_trust(trust);
         assert_eq!(allowed(), expected, "{trust:?}");
@@ -169,6 +173,62 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
     // What this very start has acknowledged came after its log was opened.
     let itself = peer::Heard { acknowledged_by: 5, ..heard(Some(progress(3, 100)), 5) };
     assert_eq!(forgotten(now, Some(progress(3, 99)), &itself), None);
+}
+
+// Copies that waited for a leader condemned their originals, and so did the nodes that had met them.
+#[test]
+fn a_node_in_doubt_leaves_no_trace_and_accuses_nobody() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (one, copy) = (roster(&dir, 1, 3), roster(&dir, 2, 1));
+    assert_eq!(copy.recognise(1, "n1:7481", &one.answer(&copy.greeting(Some(1)))), Ok(()));
+    copy.set_trust(Trust::None);
+    let answer = copy.answer(&one.greeting(Some(2)));
+    assert_eq!(one.recognise(2, "n2:7481", &answer), Err(Stranger::InDoubt { node: 2 }));
+    assert_eq!((one.nonce(2), copy.start().starts), (None, 0));
+    assert_eq!((answer.heard, copy.greeting(Some(1)).heard), (None, None));
+    // Once it stores entries, it is on record before they count.
+    copy.set_trust(Trust::Follows);
+    assert_eq!(one.recognise(2, "n2:7481", &copy.answer(&one.greeting(Some(2)))), Ok(()));
+    assert_eq!(one.nonce(2), Some(copy.own.nonce));
+}
+
+#[test]
+fn an_old_copy_gives_up_only_on_the_word_of_a_leader() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (one, copy) = (roster(&dir, 1, 1), roster(&dir, 2, 3));
+    one.hear(2, 12, Start { starts: 4, nonce: 4 });
+    copy.set_trust(Trust::None);
+    let mut answer = one.answer(&copy.greeting(Some(1)));
+    assert_eq!((copy.loss_in_answer(&answer), copy.own_loss(answer.heard.as_ref())), (None, None));
+    answer.standing.get_or_insert_default().leader_id = 1;
+    assert!(copy.loss_in_answer(&answer).is_some());
+}
+
+// N1
+#[test]
+fn a_leader_that_went_back_gets_no_line_to_a_follower_that_remembers() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let two = roster(&dir, 2, 1);
+    two.hear(1, 11, Start { starts: 1, nonce: 101 });
+    two.note_had(1, 101, progress(3, 100));
+    two.save_logs().expect("write");
+    drop(two);
+    let two = roster(&dir, 2, 2);
+    let dials = |starts, began_at, synced: Option<peer::Progress>| {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut one = roster(&dir, 1, starts);
+        one.began_at = OnceLock::from(began_at);
+        one.synced = OnceLock::from(Box::new(move || synced) as memory::Synced);
+        let dialled = one.recognise(2, "n2:7481", &two.answer(&one.greeting(Some(2))));
+        assert_eq!(dialled.is_ok(), one.dir.forgot().is_none());
+        dialled.is_ok()
+    };
+    assert!(dials(2, progress(3, 100), None) && !dials(2, progress(3, 99), None));
+    // After a plain restart, consensus reports the stored vote without an entry.
+    assert!(dials(2, progress(3, 100), Some(peer::Progress { term: 3, last: None })));
+    // With its memory, so without a new start.
+    assert!(dials(1, progress(2, 1), Some(progress(3, 100))));
+    assert!(!dials(1, progress(2, 1), Some(progress(3, 99))));
 }
 
 #[test]

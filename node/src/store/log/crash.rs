@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use super::frame::{Kind, Record};
 use super::replay;
 use super::summary::Summary;
-use super::tip::{FILE_BYTES, Tip};
+use super::tip::{FILE_BYTES, MARK_BLOCK_BYTES, Tip};
 use crate::store::{Fault, StoreError};
 
 /// What a disk writes as one.
@@ -198,12 +198,70 @@ fn after_a_power_cut_all_that_was_synced_is_there() {
     }
 }
 
+/// Where the last byte before the block of the mark ends that is not zero.
+fn records_end(file: &[u8]) -> usize {
+    let records = &file[..file.len().saturating_sub(MARK_BLOCK_BYTES as usize)];
+    records.iter().rposition(|byte| *byte != 0).map_or(file.len(), |last| last + 1)
+}
+
+/// Regression: a zeroed last block took the records of ten syncs with it, and the log opened.
+// N9
+#[test]
+fn after_a_power_cut_a_zeroed_block_hides_no_more_than_the_last_sync() {
+    const BLOCK: usize = MARK_BLOCK_BYTES as usize;
+    let mut run = Run::new(0);
+    let mut refused = 0;
+    // Into a second file.
+    for index in 0..u64::from(FILE_BYTES) / 1000 {
+        let record = Record { kind: Kind::Entry, index, payload: vec![7; 1000].into() };
+        run.tip.write(&[record]).expect("write");
+        // The sync has made this durable. What is written after it, the power cut takes.
+        let mut left = image(run.temp.path());
+        run.tip.sync().expect("sync");
+        left.remove(MARK);
+        for name in left.keys() {
+            let last = (records_end(&left[name]) - 1) / BLOCK * BLOCK;
+            for block in [last, left[name].len().saturating_sub(BLOCK)] {
+                let mut left = left.clone();
+                let file = left.get_mut(name).expect("it is listed");
+                file.iter_mut().skip(block).take(BLOCK).for_each(|byte| *byte = 0);
+                match open(&left) {
+                    Ok((_temp, tip)) => assert!(tip.summary().log.end >= index, "entry {index}"),
+                    Err(error) => {
+                        assert_eq!(error.code(), "store-damaged", "entry {index}: {error}");
+                        refused += 1;
+                    }
+                }
+            }
+        }
+    }
+    assert!(refused > 30, "{refused} were refused");
+}
+
+// N7
+#[test]
+fn a_file_with_records_in_its_last_block_is_continued_in_the_next() {
+    let mut run = Run::new(0);
+    (0..3).for_each(|_| run.step());
+    let mut old = image(run.temp.path());
+    let (_, last) = old.iter_mut().rfind(|(name, _)| *name != MARK).expect("a file");
+    // As commit 1cde42b leaves a file that is nearly full.
+    last.truncate(records_end(last) + 200);
+    let (temp, mut tip) = open(&old).expect("open");
+    let next = Record { kind: Kind::Vote, index: 0, payload: "next".into() };
+    tip.write(std::slice::from_ref(&next)).and_then(|()| tip.sync()).expect("write");
+    run.content.add(&next);
+    let (_temp, tip) = open(&image(temp.path())).expect("open again");
+    assert!(Content::of(&tip) == run.content);
+}
+
 /// Damages one of the files; says what it did.
 fn damage(random: &mut StdRng, image: &mut Image) -> String {
     let names: Vec<String> = image.keys().cloned().collect();
     let name = names[random.random_range(0..names.len())].clone();
     let bytes = image.get_mut(&name).expect("it is listed");
-    let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
+    // Seldom in the zeros between the last record and the mark.
+    let used = if random.random_ratio(1, 10) { bytes.len() } else { records_end(bytes) };
     let at = random.random_range(0..used);
     let what = match random.random_range(0..8) {
         0 => {

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::frame::{HEADER_BYTES, Header, Kind, Spot};
-use crate::store::{Fault, locked, record, sync};
+use super::frame::{HEADER_BYTES, Header, Kind, Spot, frame_bytes};
+use crate::store::{Fault, locked, private, record, sync};
 
 /// The files of one log, open for reading.
 pub(super) struct Files {
@@ -40,6 +40,8 @@ struct Indexed {
     first: u64,
     /// Where the entries begin.
     offsets: Vec<u32>,
+    /// Where the last entry that was written here ends.
+    bytes: u32,
 }
 
 impl Files {
@@ -114,11 +116,11 @@ impl Files {
 impl Index {
     /// The next entries are in this file.
     pub(super) fn begin(&mut self, number: u64, file: Arc<File>) {
-        self.0.push_back(Indexed { number, file, first: 0, offsets: Vec::new() });
+        self.0.push_back(Indexed { number, file, first: 0, offsets: Vec::new(), bytes: 0 });
     }
 
-    /// Takes in a record.
-    pub(super) fn add(&mut self, kind: Kind, index: u64, spot: Spot) {
+    /// Takes in a record whose payload has so many bytes.
+    pub(super) fn add(&mut self, kind: Kind, index: u64, spot: Spot, payload: usize) {
         match kind {
             Kind::Entry => {
                 let mut files = self.0.iter_mut().rev();
@@ -127,6 +129,7 @@ impl Index {
                     file.first = index;
                 }
                 file.offsets.push(spot.offset);
+                file.bytes = spot.offset + frame_bytes(payload);
             }
             Kind::Truncated => {
                 for file in &mut self.0 {
@@ -156,6 +159,13 @@ impl Index {
         next <= log.start
     }
 
+    /// How many bytes the entries of `range` take, with the other records among them.
+    pub(super) fn bytes_in(&self, range: Range<u64>) -> u64 {
+        let bytes =
+            |file: &Indexed| file.offset(range.end).saturating_sub(file.offset(range.start));
+        self.0.iter().map(bytes).map(u64::from).sum()
+    }
+
     fn find(&self, index: u64) -> Option<(Arc<File>, Spot)> {
         let mut files = self.0.iter().rev();
         let file = files.find(|file| (file.first..file.end()).contains(&index))?;
@@ -174,6 +184,12 @@ impl Index {
 }
 
 impl Indexed {
+    /// Where its first entry from `index` on begins; the end of its entries if there is none.
+    fn offset(&self, index: u64) -> u32 {
+        let nth = usize::try_from(index.saturating_sub(self.first)).unwrap_or(usize::MAX);
+        self.offsets.get(nth).copied().unwrap_or(self.bytes)
+    }
+
     /// One past its last entry; 0 if it has none.
     fn end(&self) -> u64 {
         if self.offsets.is_empty() { 0 } else { self.first + self.offsets.len() as u64 }
@@ -202,6 +218,6 @@ pub(super) fn create_dir(path: &Path) -> io::Result<()> {
     if path.exists() {
         fs::remove_dir_all(path)?;
     }
-    fs::create_dir(path)?;
+    private::create_dir(path)?;
     record::sync_parent(path)
 }

@@ -21,7 +21,7 @@ pub(super) const ALIGNED_TO: usize = 8;
 /// What a record means; see [`Record`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(in crate::store) enum Kind {
     Start = 1,
     Vote = 2,
     Committed = 3,
@@ -39,12 +39,12 @@ impl Kind {
 
 /// Something that is written to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Record {
-    pub(super) kind: Kind,
+pub(in crate::store) struct Record {
+    pub(in crate::store) kind: Kind,
     /// Of an entry, or up to which or from which on entries go. Of the first record of a file: where the file
     /// before it ends.
-    pub(super) index: u64,
-    pub(super) payload: Bytes,
+    pub(in crate::store) index: u64,
+    pub(in crate::store) payload: Bytes,
 }
 
 /// A place in the log.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::files::{Files, Index, file_path, numbers};
 use super::frame::{self, ALIGNED_TO, Header, Kind, Spot, frame_bytes};
 use super::summary::Summary;
-use super::tip::{End, Tip, last_synced};
+use super::tip::{End, MARK_BLOCK_BYTES, Tip, last_synced};
 use crate::store::{Fault, StoreError, sync};
 
 /// Opens the log in `path`.
@@ -135,7 +135,7 @@ impl Replay<'_> {
         {
             let added = self.summary.add(header.kind, header.index, payload);
             added.map_err(|cause| self.damaged(&cause))?;
-            self.index.add(header.kind, header.index, self.at);
+            self.index.add(header.kind, header.index, self.at, payload.len());
             (self.before, self.sure) = (header.crc, header.synced);
             self.at.offset += frame_bytes(payload.len());
         }
@@ -151,12 +151,13 @@ impl Replay<'_> {
             return Err(self.damaged(&format!("it lacks some of entries {:?}", self.summary.log)));
         }
         let end = self.at.offset as usize;
-        let Some(rest) = bytes.get(end..) else {
+        if bytes.len() < end {
             return Err(self.damaged("the file ends before its last record does"));
-        };
-        let is_clean = rest.iter().all(|byte| *byte == 0);
+        }
+        let mark = bytes.len().saturating_sub(MARK_BLOCK_BYTES as usize);
+        let is_clean = bytes.get(end..mark).is_some_and(|rest| rest.iter().all(|byte| *byte == 0));
         // New records among the rest of old ones could be taken for damage.
-        let file_bytes = if is_clean { bytes.len() } else { end };
+        let file_bytes = if is_clean { mark } else { end };
         Ok(u32::try_from(file_bytes).expect("offsets are of 32 bits"))
     }
 

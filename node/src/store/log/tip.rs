@@ -3,6 +3,9 @@
 //! A group of records is one write and one sync. Invariants:
 //! - A record is written once, behind all others, and never again.
 //! - A file is on disk as a whole before the next one says where it ended.
+//! - A mark says up to where the log was synced, which tells damage from an unfinished write. It is written after
+//!   each sync, in two places, and has no sync of its own. The file `synced` has it after the process was killed.
+//!   The last block of the log's file has the mark before it even after a power cut, because the next sync covers it.
 
 use std::fs::File;
 use std::io;
@@ -21,17 +24,18 @@ pub(super) const FILE_BYTES: u32 = if cfg!(test) { 64 << 10 } else { 8 << 20 };
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// What is copied before it is written.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
-/// Says up to where the log was synced last. This is written after each sync and not synced itself: it tells
-/// damage from what a killed process left unfinished, though not after a power cut.
+/// The file that has the mark.
 const MARK: &str = "synced";
+/// The end of the last file, which has the mark and no records: a block of the disk, which is lost as a whole.
+pub(super) const MARK_BLOCK_BYTES: u32 = 4096;
 
 /// The end of a log, for its one writer.
-pub(super) struct Tip {
+pub(in crate::store) struct Tip {
     files: Arc<Files>,
     file: Arc<File>,
     /// Where the next record goes.
     at: Spot,
-    /// Where the file ends for records.
+    /// Where the file ends for records, and its mark begins.
     file_bytes: u32,
     /// The checksum of the last record.
     before: u32,
@@ -41,6 +45,8 @@ pub(super) struct Tip {
     buffer: Vec<u8>,
     summary: Summary,
     mark: File,
+    /// Earlier files and their ends. They keep their marks until the last file is synced.
+    full: Vec<(Arc<File>, u32)>,
 }
 
 /// Where a log goes on that was opened.
@@ -54,13 +60,14 @@ pub(super) struct End {
 
 impl Tip {
     /// Makes an empty log in `path`, durably; removes what is there.
-    pub(super) fn create(path: &Path, fault: Fault) -> Result<Self, StoreError> {
+    pub(in crate::store) fn create(path: &Path, fault: Fault) -> Result<Self, StoreError> {
         let create = || {
             files::create_dir(path)?;
             let files = Files::open(path, fault, files::Index::default())?;
             let file = files.create(1, FILE_BYTES)?;
             let (at, summary) = (Spot { file: 1, offset: 0 }, Summary::default());
-            let end = End { file, at, file_bytes: FILE_BYTES, before: 0, summary };
+            let end =
+                End { file, at, file_bytes: FILE_BYTES - MARK_BLOCK_BYTES, before: 0, summary };
             let mut tip = Self::new(path, Arc::new(files), end)?;
             tip.put(&tip.summary.record(0))?;
             tip.flush()?;
@@ -74,8 +81,8 @@ impl Tip {
         let mark =
             File::options().create(true).truncate(false).write(true).open(path.join(MARK))?;
         let End { file, at, file_bytes, before, summary } = end;
-        let (synced, buffer) = (at.offset, Vec::new());
-        Ok(Self { files, file, at, file_bytes, before, synced, buffer, summary, mark })
+        let (synced, buffer, full) = (at.offset, Vec::new(), Vec::new());
+        Ok(Self { files, file, at, file_bytes, before, synced, buffer, summary, mark, full })
     }
 
     pub(super) fn files(&self) -> &Arc<Files> {
@@ -87,7 +94,7 @@ impl Tip {
     }
 
     /// Adds records, so that they can be read. An error is final.
-    pub(super) fn write(&mut self, records: &[Record]) -> io::Result<()> {
+    pub(in crate::store) fn write(&mut self, records: &[Record]) -> io::Result<()> {
         let mut spots = Vec::with_capacity(records.len());
         for record in records {
             let bytes = frame_bytes(record.payload.len());
@@ -102,16 +109,18 @@ impl Tip {
         // Not before: readers look there, and then into the file.
         let mut index = self.files.index();
         for (record, spot) in records.iter().zip(spots) {
-            index.add(record.kind, record.index, spot);
+            index.add(record.kind, record.index, spot, record.payload.len());
         }
         Ok(())
     }
 
     /// Makes what was written durable, and removes files that have nothing but purged entries. An error is final.
-    pub(super) fn sync(&mut self) -> io::Result<()> {
+    pub(in crate::store) fn sync(&mut self) -> io::Result<()> {
         self.files.sync(&self.file)?;
         self.synced = self.at.offset;
         self.mark.write_all_at(&mark(self.at), 0)?;
+        self.file.write_all_at(&mark(self.at), self.file_bytes.into())?;
+        self.full.drain(..).try_for_each(|(file, end)| file.set_len(end.into()))?;
         self.files.remove_before(self.summary.log.start)
     }
 
@@ -150,20 +159,36 @@ impl Tip {
         self.flush()?;
         self.files.sync(&self.file)?;
         let end = self.at.offset;
-        self.file.set_len(end.into())?;
+        self.full.push((self.file.clone(), end));
         let first = self.summary.record(end);
-        self.file_bytes = FILE_BYTES.max(frame_bytes(first.payload.len()) + needed);
+        let needed = (frame_bytes(first.payload.len()) + needed).next_multiple_of(MARK_BLOCK_BYTES);
+        self.file_bytes = needed.max(FILE_BYTES - MARK_BLOCK_BYTES);
         self.at = Spot { file: self.at.file + 1, offset: 0 };
         self.synced = 0;
-        self.file = self.files.create(self.at.file, self.file_bytes)?;
+        self.file = self.files.create(self.at.file, self.file_bytes + MARK_BLOCK_BYTES)?;
         self.put(&first).map(drop)
     }
 }
 
 /// The place up to which the log was synced last, as far as the directory says.
 pub(super) fn last_synced(path: &Path) -> Option<Spot> {
-    // It only makes what else is checked sharper, so that a damaged one does no harm.
-    let bytes = std::fs::read(path.join(MARK)).ok()?;
+    // Marks only make the other checks sharper, so one that cannot be read does no harm.
+    let apart = std::fs::read(path.join(MARK)).ok().and_then(|bytes| parse_mark(&bytes));
+    let numbers = files::numbers(path).unwrap_or_default();
+    numbers.into_iter().filter_map(|number| mark_in_file(path, number)).chain(apart).max()
+}
+
+/// The mark in the last block of a file, if it has one.
+fn mark_in_file(path: &Path, number: u64) -> Option<Spot> {
+    let file = File::open(files::file_path(path, number)).ok()?;
+    let at = file.metadata().ok()?.len().checked_sub(MARK_BLOCK_BYTES.into())?;
+    let mut bytes = [0; 16];
+    file.read_exact_at(&mut bytes, at).ok()?;
+    // A full file has records there, and a value in them may look like a mark.
+    parse_mark(&bytes).filter(|spot| spot.file == number && u64::from(spot.offset) <= at)
+}
+
+fn parse_mark(bytes: &[u8]) -> Option<Spot> {
     let (number, rest) = bytes.split_first_chunk::<8>()?;
     let offset = rest.first_chunk::<4>()?;
     let spot = Spot { file: u64::from_le_bytes(*number), offset: u32::from_le_bytes(*offset) };

@@ -6,21 +6,16 @@
 //!                         or, if it is in a file: 02 crc:u32 length:u64 number:u64
 //! large/<index>-<number>  a large entry (see `large`); both numbers in hex
 //! ```
-//!
-//! The new log is complete and on disk before CURRENT names it, and the old one goes after that. So a crash at any
-//! point leaves one of them, whole.
 
-use std::fs;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::frame::{Kind, Record};
-use super::old_pages;
-use super::tip::Tip;
+use super::pages;
 use crate::store::db::{Db, Sizes};
 use crate::store::files::Files;
+use crate::store::log::{Kind, Record, Tip};
 use crate::store::rows::{self, Head, ReadError, RowError};
 use crate::store::{DataDir, StoreError};
 
@@ -32,10 +27,11 @@ const PURGED: &[u8] = b"\x00purged";
 /// How much of it is copied at a time.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Copies the old log of `dir` to a new one in `path`.
+/// Copies the old log of `dir` to a new one, durably.
 ///
 /// A log that ends before `applied_index`, that of the state on disk, has lost something.
-pub(super) fn take_over(dir: &DataDir, path: &Path, applied_index: u64) -> Result<Tip, StoreError> {
+pub(super) fn take_over(dir: &DataDir, applied_index: u64) -> Result<(), StoreError> {
+    let path = &dir.log_path();
     let old = OldLog::open(dir)?;
     let purged = old.purged()?;
     let from = purged.as_ref().map_or(0, |(index, _)| index + 1);
@@ -70,18 +66,7 @@ pub(super) fn take_over(dir: &DataDir, path: &Path, applied_index: u64) -> Resul
             bytes = 0;
         }
     }
-    write(&mut batch).and_then(|()| tip.sync()).map_err(written)?;
-    Ok(tip)
-}
-
-/// Removes the old log, if there is one.
-pub(super) fn remove(dir: &DataDir) {
-    let path = dir.old_log_path();
-    if path.exists()
-        && let Err(error) = fs::remove_dir_all(&path)
-    {
-        tracing::warn!(%error, path = %path.display(), "cannot remove the old log; the next start will");
-    }
+    write(&mut batch).and_then(|()| tip.sync()).map_err(written)
 }
 
 struct OldLog {
@@ -97,14 +82,14 @@ impl OldLog {
             return Err(StoreError::Missing { path });
         }
         let file = path.join("db");
-        old_pages::check(&file, SIZES.segment)?;
+        pages::check(&file, SIZES.segment)?;
         let db = Db::open(&path, SIZES, fault.clone())?;
         let files = Files::open(&path, fault)?;
         Ok(Self { db, files, path })
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let row = self.db.get(key).map_err(StoreError::io("read", &self.path))?;
+        let row = self.db.get(key).map_err(StoreError::read(&self.path))?;
         let Some(row) = row else { return Ok(None) };
         let value = Head::parse(&row).and_then(|head| head.join(|_| Ok(None)));
         value.map(Some).map_err(|error| error.at(&self.path))
@@ -129,7 +114,7 @@ impl OldLog {
                 Some((index, 0)) => Some(Ok(index)),
                 Some(_) | None => None,
             },
-            Err(error) => Some(Err(StoreError::io("read", &self.path)(error))),
+            Err(error) => Some(Err(StoreError::read(&self.path)(error))),
         });
         let Some(first) = heads.next().transpose()? else { return Ok(from..from) };
         let last = heads.next_back().transpose()?.unwrap_or(first);
@@ -200,6 +185,8 @@ impl InFile {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::Path;
     use std::sync::Arc;
 
     use rand::rngs::StdRng;
@@ -207,7 +194,7 @@ mod tests {
 
     use super::*;
     use crate::store::LogStore;
-    use crate::store::header::LogFormat;
+    use crate::store::header::{Layout, LogFormat};
     use crate::store::rows::LARGE_BYTES;
 
     fn open(path: &Path) -> DataDir {
@@ -242,8 +229,8 @@ mod tests {
         // A crash came before its head.
         db.insert(&entry_key(1000, 1), b"a part").expect("insert");
         db.sync().expect("sync");
-        dir.set_layout(|layout| (layout.log, layout.generation) = (LogFormat::Sled, 1))
-            .expect("write");
+        let layout = Layout { log: LogFormat::Sled, generation: 0, is_legacy: true };
+        dir.set_layout(|present| *present = layout).expect("write");
     }
 
     fn assert_whole(path: &Path) {
@@ -302,7 +289,7 @@ mod tests {
     fn a_log_that_ends_before_the_state_is_refused_and_stays() {
         let temp = tempfile::tempdir().expect("a directory");
         make(temp.path());
-        let error = LogStore::open(&open(temp.path()), 1000).err().expect("refused");
+        let error = take_over(&open(temp.path()), 1000).expect_err("refused");
         assert_eq!(error.code(), "store-damaged");
         assert!(error.to_string().contains("ends before entry 1000"), "{error}");
         assert_whole(temp.path());
@@ -323,7 +310,7 @@ mod tests {
             let at = random.random_range(0..=used);
             damaged[at] ^= 1 << random.random_range(0..8);
             fs::write(&file, damaged).expect("write");
-            let is_refused = old_pages::check(&file, SIZES.segment).is_err();
+            let is_refused = pages::check(&file, SIZES.segment).is_err();
             refused += u32::from(is_refused);
             if is_refused && refused == 1 {
                 let error = LogStore::open(&open(temp.path()), 0).err().expect("refused");

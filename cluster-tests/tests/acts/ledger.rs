@@ -1,0 +1,113 @@
+//! Every id and fence that any node has given out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use holdfast_client::{Claimed, Client, ClientConfig};
+use holdfast_cluster_tests::millis;
+
+/// How long a client waits for a node that may be unable to serve.
+const CALL_MAX: Duration = Duration::from_secs(2);
+/// The pause of a client between two draws.
+const PAUSE: Duration = millis(400);
+
+#[derive(Clone, Default)]
+pub(super) struct Ledger(Arc<Mutex<Book>>);
+
+#[derive(Default)]
+struct Book {
+    /// How many draws have begun. Each uses its number as the name of all that it creates.
+    begun: u64,
+    /// The draw that got a number of a kind.
+    given: BTreeMap<(&'static str, u64), u64>,
+    /// The draws whose object was acknowledged, with the cluster if that is certain.
+    objects: BTreeMap<u64, Option<String>>,
+    /// What the last check found, and the first draw after it.
+    checked: (BTreeSet<u64>, u64),
+    violations: Vec<String>,
+}
+
+impl Ledger {
+    /// Draws at this endpoint until the task is aborted, whichever node runs there.
+    pub(super) async fn draw_at(self, endpoint: String) {
+        loop {
+            if tokio::net::TcpStream::connect(&endpoint).await.is_ok() {
+                let config = ClientConfig::new(vec![endpoint.clone()]);
+                let client = Client::connect(ClientConfig { call_timeout: CALL_MAX, ..config });
+                // The node may be stopping, waiting or full.
+                if self.draw(&client).await.is_ok() {
+                    let _may_fail = client.close().await;
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Checks a cluster that serves. It must have all that it has acknowledged, and after orderly acts also all that
+    /// the cluster before it had.
+    pub(super) async fn check(&self, client: &Client, is_orderly: bool) -> anyhow::Result<()> {
+        let next = self.book().begun;
+        let cluster = self.draw(client).await?;
+        let acknowledged = self.book().objects.clone();
+        let objects = client.state().list_objects().await?;
+        let found = objects.iter().map(|object| object.name.parse());
+        let found: BTreeSet<u64> = found.collect::<Result<_, _>>()?;
+        let (before, since) = std::mem::replace(&mut self.book().checked, (found.clone(), next));
+        let mut lost = acknowledged.iter().filter(|(draw, _)| !found.contains(draw));
+        let inherits = |draw: &u64| is_orderly && (before.contains(draw) || *draw >= since);
+        if let Some((draw, by)) =
+            lost.find(|(draw, by)| by.as_ref() == Some(&cluster) || inherits(draw))
+        {
+            bail!("cluster {cluster} lacks the object of draw {draw}, acknowledged by {by:?}");
+        }
+        let violations = &self.book().violations;
+        ensure!(violations.is_empty(), "{}", violations.join("; "));
+        Ok(())
+    }
+
+    /// How many ids and fences were given.
+    pub(super) fn numbers(&self) -> usize {
+        self.book().given.len()
+    }
+
+    /// Gets a new number of each kind, and returns the id of the cluster.
+    async fn draw(&self, client: &Client) -> anyhow::Result<String> {
+        let before = client.cluster().members().await?.header.cluster_id;
+        let draw = {
+            let mut book = self.book();
+            book.begun += 1;
+            book.begun - 1
+        };
+        let name = draw.to_string();
+        let object = client.state().get_object_id(&name, "Test").await?;
+        self.note("object id", object.try_into()?, draw);
+        self.book().objects.insert(draw, None);
+        let master = client.masters().find_id(&name).await?;
+        self.note("master id", master.try_into()?, draw);
+        let source = client.change_sources().find_id(&name).await?;
+        self.note("change source id", source.try_into()?, draw);
+        if let Claimed::Granted { token } =
+            client.change_sources().set_master(source, master).await?
+        {
+            self.note("fence", token, draw);
+        }
+        // A client may go over to another cluster between two calls.
+        if client.cluster().members().await?.header.cluster_id == before {
+            self.book().objects.insert(draw, Some(before.clone()));
+        }
+        Ok(before)
+    }
+
+    fn note(&self, kind: &'static str, number: u64, draw: u64) {
+        let mut book = self.book();
+        if let Some(earlier) = book.given.insert((kind, number), draw) {
+            book.violations.push(format!("{kind} {number} went to draws {earlier} and {draw}"));
+        }
+    }
+
+    fn book(&self) -> MutexGuard<'_, Book> {
+        self.0.lock().unwrap()
+    }
+}

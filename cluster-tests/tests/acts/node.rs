@@ -1,0 +1,101 @@
+//! One data directory at one address, and its process.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use holdfast_cluster_tests::{HANG, NodeProcess, slow_elections};
+use rustix::process::Signal;
+
+/// A small reserve and quota, so that small disks do, and a short log, so that nodes need snapshots.
+const SETTINGS: [&str; 4] = [
+    "--disk-floor-bytes=67108864",
+    "--quota-bytes=16777216",
+    "--snapshot-every-entries=100",
+    "--log-keep-entries=20",
+];
+
+/// Where a node listens and logs. Each machine has two of these.
+#[derive(Clone)]
+pub(super) struct Seat {
+    pub(super) client: String,
+    pub(super) peer: String,
+    pub(super) log: PathBuf,
+}
+
+pub(super) struct Node {
+    pub(super) dir: PathBuf,
+    pub(super) seat: Seat,
+    /// Whether its last start had `--moved`.
+    pub(super) is_moved: bool,
+    /// What it printed when it ended by itself, until it is started again.
+    pub(super) refusal: Option<String>,
+    process: NodeProcess,
+}
+
+impl Node {
+    pub(super) fn new(dir: PathBuf, seat: Seat) -> anyhow::Result<Node> {
+        let dir_arg = dir.display().to_string();
+        let args = ["serve", "--data-dir", &dir_arg, "--client-addr", &seat.client, "--peer-addr"];
+        let args = args.into_iter().chain([&*seat.peer]).chain(SETTINGS).map(str::to_owned);
+        let process = NodeProcess::new(args.collect(), slow_elections(), &seat.log)?;
+        Ok(Node { dir, seat, is_moved: false, refusal: None, process })
+    }
+
+    /// Starts it unless it runs. As the unit file of the docs does, it always names the other nodes.
+    pub(super) fn start(&mut self, endpoints: &[String], moved: bool) -> anyhow::Result<()> {
+        if self.runs()? {
+            return Ok(());
+        }
+        let others = endpoints.iter().filter(|endpoint| **endpoint != self.seat.client);
+        let mut args: Vec<String> = others.map(|other| format!("--join={other}")).collect();
+        args.extend(moved.then(|| "--moved".to_owned()));
+        (self.is_moved, self.refusal) = (moved, None);
+        self.process.start_with(&args)
+    }
+
+    /// Sends the signal, if it runs.
+    pub(super) fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
+        if self.runs()? { self.process.signal(signal) } else { Ok(()) }
+    }
+
+    /// Waits for its end after a signal.
+    pub(super) fn wait(&mut self) -> anyhow::Result<()> {
+        if self.process.pid().is_some() {
+            ensure!(self.process.wait_end(HANG)?.code() != Some(70), "it has hit a bug");
+        }
+        Ok(())
+    }
+
+    /// Whether it runs. If it has ended by itself, it must have said why.
+    pub(super) fn runs(&mut self) -> anyhow::Result<bool> {
+        if self.process.pid().is_none() {
+            return Ok(false);
+        }
+        let Some(status) = self.process.try_end()? else { return Ok(true) };
+        let said = self.process.tail(20);
+        let said = said.rsplit("--- holdfast ").next().unwrap_or_default();
+        match (status.code(), said.rfind("error[")) {
+            (Some(2..=9), Some(at)) => self.refusal = Some(said[at..].to_owned()),
+            _ => bail!("the node at {} ended ({status}) with:\n{said}", self.seat.client),
+        }
+        Ok(false)
+    }
+
+    /// Its cluster and its node id, once it has joined.
+    pub(super) fn identity(&self) -> Option<(String, u64)> {
+        let text = std::fs::read_to_string(self.dir.join("IDENTITY")).ok()?;
+        let field = |name| text.lines().find_map(|line| line.strip_prefix(name));
+        let cluster = field("cluster ").filter(|cluster| *cluster != "pending")?;
+        Some((cluster.to_owned(), field("node ")?.parse().ok()?))
+    }
+}
+
+/// Copies a directory as an operator does. `to` may exist.
+pub(super) fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+    // A node that was stopped at once may not have created its directory.
+    std::fs::create_dir_all(from)?;
+    let mut cp = std::process::Command::new("cp");
+    let copied = cp.args(["-aT", "--sparse=always"]).args([from, to]).output().context("run cp")?;
+    ensure!(copied.status.success(), "cp: {}", String::from_utf8_lossy(&copied.stderr));
+    Ok(())
+}

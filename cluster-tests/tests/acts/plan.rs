@@ -1,0 +1,89 @@
+//! What the operator does, drawn from a seed.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+/// The indexes of some machines.
+pub(super) type Machines = Vec<usize>;
+
+/// One act. It does not wait for the cluster, so the next one may interrupt what it has begun.
+#[derive(Clone, Debug)]
+pub(super) enum Act {
+    /// Stops nodes with SIGTERM.
+    Stop(Machines),
+    /// Stops nodes with SIGKILL.
+    Kill(Machines),
+    /// Starts those of them that do not run.
+    Start(Machines),
+    /// Lets the clients work, or the nodes wait.
+    Wait { ms: u64 },
+    /// Stops nodes, puts a copy of each directory on the shelf, and starts them again.
+    Copy(Machines),
+    /// Stops nodes, and starts a copy of each with `--moved`.
+    Move { machines: Machines, readdress: bool },
+    /// Stops nodes, and starts a copy from the shelf for each. `age` 0 is the newest.
+    StartOld { machines: Machines, age: usize, in_place: bool, moved: bool },
+    /// Stops nodes, and starts the directories that they had before.
+    GoBack(Machines),
+    /// Starts copies with `--moved` at other addresses, beside the originals. Then it stops one of the two.
+    Beside { machines: Machines, age: Option<usize>, copies_first: bool, keep_copies: bool },
+    /// Fills disks until so many bytes are left, and overwrites large values.
+    Fill { machines: Machines, leave: u64 },
+}
+
+impl Act {
+    /// Whether each node goes on with all its data, so that nothing may be lost and no node refused.
+    pub(super) fn is_orderly(&self) -> bool {
+        !matches!(self, Act::StartOld { .. } | Act::GoBack(_) | Act::Beside { .. })
+    }
+}
+
+/// The acts of one seed.
+pub(super) struct Plan {
+    /// How many machines there are.
+    pub(super) size: usize,
+    rng: StdRng,
+}
+
+impl Plan {
+    pub(super) fn new(seed: u64) -> Plan {
+        let mut rng = StdRng::seed_from_u64(seed);
+        Plan { size: [1, 2, 3, 3, 3, 3, 3, 3][rng.random_range(0..8)], rng }
+    }
+
+    /// The acts before the operator next looks at the cluster.
+    pub(super) fn round(&mut self) -> Vec<Act> {
+        let mut acts: Vec<Act> = (0..self.rng.random_range(1..=4)).map(|_| self.act()).collect();
+        // A copy of the only voter keeps its counters, so two lives of one directory do give numbers twice.
+        acts.retain(|act| self.size > 1 || act.is_orderly());
+        acts
+    }
+
+    fn act(&mut self) -> Act {
+        let machines = self.machines();
+        let [one, other, third]: [bool; 3] = self.rng.random();
+        let age = self.rng.random_range(0..3);
+        match self.rng.random_range(0..18) {
+            0 => Act::Stop(machines),
+            1 => Act::Kill(machines),
+            2 => Act::Start(machines),
+            3..=5 => Act::Wait { ms: self.rng.random_range(100..6000) },
+            6..=7 => Act::Copy(machines),
+            8..=10 => Act::Move { machines, readdress: one },
+            11..=12 => Act::StartOld { machines, age, in_place: one, moved: other },
+            13..=14 => Act::GoBack(machines),
+            15..=16 => {
+                let age = one.then_some(age);
+                Act::Beside { machines, age, copies_first: other, keep_copies: third }
+            }
+            _ => Act::Fill { machines, leave: [0, 4 << 20, 48 << 20][age] },
+        }
+    }
+
+    /// All of them half of the time, and never none.
+    fn machines(&mut self) -> Machines {
+        let all = (1_u32 << self.size) - 1;
+        let chosen = if self.rng.random() { all } else { self.rng.random_range(1..=all) };
+        (0..self.size).filter(|machine| chosen & (1 << machine) != 0).collect()
+    }
+}

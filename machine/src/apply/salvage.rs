@@ -1,0 +1,86 @@
+//! What is left of a state when some of its bodies are lost.
+
+use std::collections::BTreeSet;
+
+use crate::connectors::objects::{self, Event, Found, uploads};
+use crate::ground::chunks::Hash;
+use crate::ground::fault::Fault;
+use crate::ground::rows::{Kind, Made, State};
+
+impl State {
+    /// Removes the stored objects that need one of these bodies, and returns them with their namespaces.
+    ///
+    /// Committed uploads settle first, and the others end. The revision stays. No entry leads to the result, so it
+    /// is only fit for [`State::into_successor`], at once or through a backup.
+    pub fn remove_lost(&mut self, lost: &BTreeSet<Hash>) -> Result<Vec<(String, Found)>, Fault> {
+        let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
+        while let Some(deadline_ms) = uploads::first_deadline(self.view())? {
+            self.header.clock_ms = self.header.clock_ms.max(deadline_ms);
+            let Some(upload) = uploads::first_over(self.view())? else { break };
+            let mut rows = u64::MAX;
+            self.unrefused_step(0, Kind::Bookkeeping, made, |txn| {
+                uploads::clear(txn, upload, &mut rows)
+            })?;
+        }
+        let mut removed = Vec::new();
+        for event in self.rows().filter_map(|(key, value)| objects::event(key, Some(value))) {
+            if let Event::Saved { namespace, id, .. } = event?
+                && let Some(found) = objects::get(self, &namespace, id)?
+                && found.chunks.iter().any(|hash| lost.contains(hash))
+            {
+                removed.push((namespace, found));
+            }
+        }
+        self.unrefused_step(0, Kind::Bookkeeping, made, |txn| {
+            removed.iter().try_for_each(|(namespace, found)| {
+                objects::stored::remove(txn, namespace, found.record.id).map(drop)
+            })
+        })?;
+        Ok(removed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::connectors::objects::{Body, Command, Record, Reply, Staged};
+    use crate::ground::limits::OBJECT_ID_FIRST;
+    use crate::ground::operation::{Context, Operation as _};
+
+    fn run(state: &mut State, command: &Command) -> Reply {
+        let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
+        let context = Context { session: 0, revision: state.header.revision, level: 0 };
+        let done = state.step(0, Kind::Write, made, |txn| command.apply(txn, context));
+        done.expect("no fault").expect("no refusal")
+    }
+
+    /// Stages objects with these ids and bodies.
+    fn stage(state: &mut State, objects: &[(u64, &str)]) -> u64 {
+        let open = Command::OpenUpload { namespace: "a".to_owned(), idle_ms: 60_000 };
+        let Reply::Opened { upload } = run(state, &open) else { panic!("another reply") };
+        let staged = |(nth, body): &(u64, &str)| {
+            let (id, class_name) = (OBJECT_ID_FIRST + nth, "Job".to_owned());
+            let record = Record { id, class_name, metadata: Default::default() };
+            Staged { record, body: Body::Inline(body.as_bytes().into()) }
+        };
+        let objects = objects.iter().map(staged).collect();
+        run(state, &Command::StageObjects { namespace: "a".to_owned(), upload, objects });
+        upload
+    }
+
+    #[test]
+    fn only_visible_objects_with_a_lost_body_are_reported_and_no_row_names_it_afterwards() {
+        let mut state = State::new();
+        run(&mut state, &Command::LeaseIds { namespace: "a".to_owned(), count: 4 });
+        let upload = stage(&mut state, &[(0, "lost"), (1, "whole"), (2, "lost")]);
+        run(&mut state, &Command::CommitUpload { namespace: "a".to_owned(), upload, objects: 3 });
+        stage(&mut state, &[(1, "lost"), (3, "lost too")]);
+        let revision = state.header.revision;
+
+        let lost = BTreeSet::from([Hash::of(b"lost"), Hash::of(b"lost too")]);
+        let removed = state.remove_lost(&lost).expect("no fault");
+        assert!(removed.iter().map(|(_, found)| found.record.id - OBJECT_ID_FIRST).eq([0, 2]));
+        assert!(objects::chunks(&state).eq([Ok((Hash::of(b"whole"), 5))]));
+        assert_eq!((state.header.revision, state.audit()), (revision, Ok(Vec::new())));
+    }
+}

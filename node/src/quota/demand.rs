@@ -1,0 +1,132 @@
+//! What a request asks of the quota and of the disks.
+
+use holdfast_machine::{Command, Request, State, fenced, stm, values};
+
+/// What a request needs room for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Demand {
+    /// The most bytes that it adds to the state.
+    pub(super) growth: u64,
+    /// The bytes that it writes: the request, and a value that it changes in part.
+    pub(super) bytes: u64,
+    /// Whether it stores data, new or in place of old data.
+    pub(super) stores: bool,
+}
+
+impl Demand {
+    /// The demand of a request that is applied to this state.
+    pub(crate) fn of(request: &Request, state: &State) -> Demand {
+        let growth = state.growth(request);
+        let overwritten = overwrite(&request.command, state);
+        let bytes = (request.encoded_len_hint() + overwritten.unwrap_or(0)) as u64;
+        Demand { growth, bytes, stores: growth > 0 || overwritten.is_some() }
+    }
+}
+
+/// If the command writes a value or a variable: how many bytes of the old value it writes again.
+fn overwrite(command: &Command, state: &State) -> Option<usize> {
+    if let Command::State(command)
+    | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. }) = command
+    {
+        return match command {
+            values::Command::Set { .. } | values::Command::Create { .. } => Some(0),
+            values::Command::Edit { namespace, object, name, .. } => {
+                // A row that cannot be read is left for apply to find.
+                let found = values::get(state, namespace, *object, name).unwrap_or(None);
+                Some(found.map_or(0, |found| found.value.len()))
+            }
+            values::Command::GetObjectId { .. } | values::Command::Delete { .. } => None,
+        };
+    }
+    if let Command::Stm(command)
+    | Command::Fenced(fenced::Command { write: fenced::Write::Stm(command), .. }) = command
+    {
+        let is_put = |write| matches!(write, &stm::Write::Put { .. });
+        return command.writes.iter().any(is_put).then_some(0);
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_machine::{Edit, Entry, LogPosition, Origin, Payload, sessions};
+
+    use super::*;
+
+    const VALUE_BYTES: usize = 10_000;
+
+    fn set() -> values::Command {
+        let (namespace, name) = ("default".to_owned(), "key".to_owned());
+        let value = vec![b'7'; VALUE_BYTES].into();
+        let (if_revision, fence, noted_revision) = (None, None, None);
+        values::Command::Set {
+            namespace,
+            object: 1,
+            name,
+            value,
+            if_revision,
+            fence,
+            noted_revision,
+        }
+    }
+
+    fn commit(write: stm::Write) -> stm::Command {
+        stm::Command { namespace: "default".to_owned(), comparisons: vec![], writes: vec![write] }
+    }
+
+    fn put() -> stm::Command {
+        let (key, value) = (b"key".as_slice().into(), b"7".as_slice().into());
+        commit(stm::Write::Put { key, codec: stm::Codec::Bytes, value })
+    }
+
+    /// The demand of a command on a state that has the value of `set` and the variable of `put`.
+    fn demand(command: Command) -> Demand {
+        let (namespace, name, class_name) = ("default".into(), "object".into(), "Test".into());
+        let object = values::Command::GetObjectId { namespace, name, class_name };
+        let open = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
+        let mut requests = vec![Request { origin: None, command: open }];
+        let commands = [Command::State(object), Command::State(set()), Command::Stm(put())];
+        requests.extend((1..).zip(commands).map(|(seq, command)| {
+            let origin = Origin { session: 1, seq, first_incomplete: seq, resent: false };
+            Request { origin: Some(origin), command }
+        }));
+        let (mut state, entry) = (State::new(), Entry { clock_ms: 1, wall_ms: 1, requests });
+        let applied = state.apply(LogPosition { term: 1, index: 0 }, Payload::Batch(&entry));
+        assert!(applied.expect("apply").responses.iter().all(|response| response.outcome.is_ok()));
+        Demand::of(&Request { origin: None, command }, &state)
+    }
+
+    fn under_lock(write: fenced::Write) -> Command {
+        Command::Fenced(fenced::Command { lock: "lock".to_owned(), token: 1, write })
+    }
+
+    // G9
+    #[test]
+    fn overwrites_store_without_growth_and_deletes_do_neither() {
+        let (namespace, name) = ("default".to_owned(), "key".to_owned());
+        let delete = values::Command::Delete { namespace, object: 1, name, fence: None };
+        let remove = commit(stm::Write::Delete { key: b"key".as_slice().into() });
+        for (command, stores) in [
+            (Command::State(set()), true),
+            (Command::Stm(put()), true),
+            (under_lock(fenced::Write::State(set())), true),
+            (under_lock(fenced::Write::Stm(put())), true),
+            (Command::State(delete), false),
+            (Command::Stm(remove), false),
+            (Command::Session(sessions::Command::Keep { session: 1 }), false),
+        ] {
+            let demand = demand(command.clone());
+            assert_eq!((demand.growth, demand.stores), (0, stores), "{command:?}");
+        }
+    }
+
+    // G9
+    #[test]
+    fn appending_one_byte_writes_the_whole_value() {
+        let (namespace, name) = ("default".to_owned(), "key".to_owned());
+        let edit = Edit::Append(b"7".as_slice().into());
+        let append = values::Command::Edit { namespace, object: 1, name, edit, fence: None };
+        let demand = demand(Command::State(append));
+        assert!(demand.growth == 1 && demand.bytes > VALUE_BYTES as u64, "{demand:?}");
+    }
+}

@@ -1,0 +1,160 @@
+//! Who may use the reserve: the disk space below the floor.
+//!
+//! Every request takes disk space for a while, in the log and in the state, even if it adds nothing to the state.
+//! The leader subtracts what it has admitted from the free space that it last measured, and refuses by the result:
+//!
+//! | request | must leave |
+//! |---|---|
+//! | stores data | half of the floor |
+//! | any other above 4 KiB, such as a transaction of many deletes | 16 MiB |
+//! | the rest: deletes, claims, sessions, leases | nothing; purging the log keeps up with them |
+
+use super::{Demand, NoRoom, Space};
+
+/// What a byte of a request takes on the disk: one in the log, and two in the state.
+const COPIES: u64 = 3;
+/// Enough for a request with a namespace and two names of the greatest length.
+const SMALL_BYTES_MAX: u64 = 4 << 10;
+/// What only small requests may use: two files of the log.
+const LAST_BYTES: u64 = 16 << 20;
+/// The disks are measured again once requests may have taken this part of what is left for overwrites.
+const LOOK_SHARE: u64 = 8;
+/// But not for less than this, so that keep-alives on a full disk do not cause a measurement each.
+const LOOK_BYTES_MIN: u64 = 1 << 20;
+
+/// The leader's estimate of the free space. Its sums count bytes on the disk since the node started.
+#[derive(Default)]
+pub(super) struct Reserve {
+    /// The disk that limits writes; `None` if none has a floor.
+    tightest: Option<Space>,
+    /// The cost of all admitted requests.
+    admitted: u64,
+    /// The part of it that the free space of `tightest` accounts for.
+    measured: u64,
+}
+
+impl Reserve {
+    /// Admits a request and returns its cost, or says why there is no room.
+    pub(super) fn admit(&mut self, demand: Demand) -> Result<u64, NoRoom> {
+        let cost = demand.bytes * COPIES;
+        if let Some(disk) = self.tightest
+            && (demand.stores || demand.bytes > SMALL_BYTES_MAX)
+        {
+            let free = disk.free_bytes.saturating_sub(self.admitted - self.measured);
+            let must_leave = if demand.stores { disk.overwrite_floor() } else { LAST_BYTES };
+            if free < must_leave + cost {
+                return Err(NoRoom::Disk {
+                    node: disk.node,
+                    actual: free,
+                    allowed: disk.floor_bytes,
+                });
+            }
+        }
+        self.admitted += cost;
+        Ok(cost)
+    }
+
+    /// Whether so much was admitted that the disks should be measured now.
+    pub(super) fn is_look_due(&self) -> bool {
+        let is_much = |disk: Space| {
+            self.admitted - self.measured > (room(&disk) / LOOK_SHARE).max(LOOK_BYTES_MIN)
+        };
+        self.tightest.is_some_and(is_much)
+    }
+
+    /// Notes a measurement that began when requests of the cost `finished` had been applied or given up.
+    ///
+    /// The leader's own disk must have room, and so must `needed` of the `voters`, which include the leader.
+    pub(super) fn note(&mut self, own: Space, voters: &[Space], needed: usize, finished: u64) {
+        let mut voters = voters.to_vec();
+        voters.sort_by_key(|disk| std::cmp::Reverse(room(disk)));
+        let disks = voters.into_iter().take(needed).chain([own]);
+        self.tightest = disks.filter(|disk| disk.floor_bytes > 0).min_by_key(room);
+        self.measured = finished;
+    }
+}
+
+/// How many bytes a disk has left for overwrites.
+fn room(disk: &Space) -> u64 {
+    disk.free_bytes.saturating_sub(disk.overwrite_floor())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FLOOR: u64 = 64 << 20;
+
+    fn disk(node: u64, free_bytes: u64) -> Space {
+        let (free_inodes, floor_inodes, is_low) = (u64::MAX, 0, free_bytes < FLOOR);
+        Space { node, free_bytes, floor_bytes: FLOOR, free_inodes, floor_inodes, is_low }
+    }
+
+    fn alone(own: Space) -> Reserve {
+        let mut reserve = Reserve::default();
+        reserve.note(own, &[own], 1, 0);
+        reserve
+    }
+
+    fn overwrite(bytes: u64) -> Demand {
+        Demand { growth: 0, bytes, stores: true }
+    }
+
+    fn delete(bytes: u64) -> Demand {
+        Demand { growth: 0, bytes, stores: false }
+    }
+
+    // G9
+    #[test]
+    fn overwrites_end_at_half_of_the_floor_also_between_measurements() {
+        let own = disk(1, FLOOR / 2 + 1000 * COPIES);
+        let mut reserve = alone(own);
+        assert!(reserve.admit(overwrite(1001)).is_err());
+        let first = reserve.admit(overwrite(600)).expect("it fits");
+        reserve.admit(overwrite(400)).expect("it just fits");
+        let refused = NoRoom::Disk { node: 1, actual: FLOOR / 2, allowed: FLOOR };
+        assert_eq!(reserve.admit(overwrite(1)), Err(refused));
+        // The first one has taken no space, and the second one is not applied yet.
+        reserve.note(own, &[own], 1, first);
+        assert!(reserve.admit(overwrite(601)).is_err());
+        assert!(reserve.admit(overwrite(600)).is_ok());
+        assert!(alone(Space { floor_bytes: 0, ..disk(1, 0) }).admit(overwrite(1)).is_ok());
+    }
+
+    // G9
+    #[test]
+    fn only_small_requests_use_the_last_bytes() {
+        let large = SMALL_BYTES_MAX + 1;
+        let enough = LAST_BYTES + large * COPIES;
+        assert!(alone(disk(1, enough)).admit(delete(large)).is_ok());
+        assert!(alone(disk(1, enough - 1)).admit(delete(large)).is_err());
+        assert!(alone(disk(1, 0)).admit(delete(SMALL_BYTES_MAX)).is_ok());
+    }
+
+    // G9
+    #[test]
+    fn the_leader_and_the_needed_voters_must_have_room() {
+        let refused_for = |free: &[u64], needed| {
+            let voters: Vec<Space> = (1..).zip(free).map(|(n, free)| disk(n, *free)).collect();
+            let mut reserve = Reserve::default();
+            reserve.note(voters[0], &voters, needed, 0);
+            reserve.admit(overwrite(1)).err()
+        };
+        let full = |node| Some(NoRoom::Disk { node, actual: 0, allowed: FLOOR });
+        assert_eq!(refused_for(&[FLOOR, 0, FLOOR], 2), None);
+        assert_eq!(refused_for(&[FLOOR, 0, FLOOR], 3), full(2));
+        assert_eq!(refused_for(&[0, FLOOR, FLOOR], 2), full(1));
+        assert_eq!(refused_for(&[FLOOR, 0], 2), full(2), "the third one is silent");
+    }
+
+    #[test]
+    fn a_measurement_is_due_after_a_part_of_the_room_was_admitted() {
+        for (room, bytes) in [(0, LOOK_BYTES_MIN), (LOOK_SHARE * FLOOR, FLOOR)] {
+            let mut reserve = alone(disk(1, FLOOR / 2 + room));
+            reserve.admitted = bytes;
+            assert!(!reserve.is_look_due());
+            reserve.admit(delete(1)).expect("it is small");
+            assert!(reserve.is_look_due());
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Gives the files that root has written in a data directory to the user of its node.
+
+use std::ffi::OsStr;
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::Path;
+use std::{fs, io};
+
+use crate::serve::ServeError;
+
+const ROOT: u32 = 0;
+
+/// An ordinary user, with a group, for whom root does the work.
+#[derive(Clone, Copy)]
+pub(super) struct Owner {
+    user: u32,
+    group: u32,
+}
+
+impl Owner {
+    /// The owner of `path`, if it exists, this process is root, and the owner is not.
+    pub(super) fn of(path: &Path) -> Option<Owner> {
+        let found = fs::metadata(path).ok().filter(|found| found.uid() != ROOT)?;
+        let owner = Owner { user: found.uid(), group: found.gid() };
+        rustix::process::geteuid().is_root().then_some(owner)
+    }
+
+    pub(super) fn user(self) -> u32 {
+        self.user
+    }
+
+    /// Gives away a directory without its content, if root owns it.
+    pub(super) fn give_dir(self, dir: &Path) -> Result<(), ServeError> {
+        // The dot follows a link to the directory.
+        self.give(&dir.join(".")).map_err(|error| self.failed(dir, &error))
+    }
+
+    /// Gives away what root owns of a node's files. Other files in the directory stay as they are.
+    pub(super) fn give_files(self, dir: &Path) -> Result<(), ServeError> {
+        self.give_below(dir, is_of_node).map_err(|error| self.failed(dir, &error))
+    }
+
+    fn give_below(self, dir: &Path, is_wanted: fn(&OsStr) -> bool) -> io::Result<()> {
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if !is_wanted(&entry.file_name()) {
+                continue;
+            }
+            if entry.file_type()?.is_dir() {
+                self.give_below(&entry.path(), |_| true)?;
+            }
+            self.give(&entry.path())?;
+        }
+        Ok(())
+    }
+
+    /// Follows no link.
+    fn give(self, path: &Path) -> io::Result<()> {
+        match fs::symlink_metadata(path)?.uid() {
+            ROOT => lchown(path, Some(self.user), Some(self.group)),
+            _ => Ok(()),
+        }
+    }
+
+    fn failed(self, dir: &Path, error: &io::Error) -> ServeError {
+        let (Owner { user, group }, dir) = (self, dir.display());
+        let what = format!("cannot give the files in {dir} to user {user}");
+        let help = format!("before a node starts there, run chown -R {user}:{group} on {dir}");
+        ServeError::new("data-dir-unwritable", what, error.to_string(), help)
+    }
+}
+
+/// Whether a node uses this name in its directory: its small files have names in capitals.
+fn is_of_node(name: &OsStr) -> bool {
+    let stem = name.to_str().and_then(|name| name.split('.').next()).unwrap_or_default();
+    let is_small_file = !stem.is_empty() && stem.bytes().all(|byte| byte.is_ascii_uppercase());
+    is_small_file || ["log", "raft-log"].contains(&stem) || stem.starts_with("state-")
+}

@@ -1,0 +1,188 @@
+//! Takes a directory into the fork that its node has decided on (`standing::fork`).
+//!
+//! The running node only writes the decision to LIFE, and starts again. The next start does the rest before consensus
+//! runs, and repeats it after a crash:
+//! 1. It forgets what it has heard of other nodes, which may be about the originals.
+//! 2. A guest stops being a copy. IDENTITY gets the new cluster; from then on there is no way back.
+//! 3. The founder replaces its state by the successor of its whole log. The others get that state as a snapshot.
+//!
+//! Invariant: no node stands for election in the new cluster without that state.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, mpsc};
+
+use holdfast_machine::{LogPosition, State, Succession, objects};
+use uuid::Uuid;
+
+use super::ServeError;
+use crate::lives::Fork;
+use crate::node::Node;
+use crate::raft::codec;
+use crate::raft::machine::{apply_entry, snapshot_meta};
+use crate::raft::types::{LogId, Membership, Vote};
+use crate::store::{DataDir, Done, Hash, Identity, LogStart, LogStore, Row, StateStore};
+use crate::{runtime, standing};
+
+/// How much of the log is read at a time, in bytes.
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// Runs until this node has to start again for a fork.
+pub(super) async fn run(node: &Node) -> ServeError {
+    let (fork, dir) = (standing::fork::decided(node).await, node.dir.clone());
+    tracing::warn!(
+        "no quorum of unmoved voters vouches for the moved directories: this node starts again, and \
+         continues as cluster {} with the data of n{}; leases and sessions end",
+        fork.to,
+        fork.founder
+    );
+    match runtime::blocking(move || dir.set_fork(Some(fork))).await {
+        Ok(()) => ServeError::restart(),
+        Err(error) => error.into(),
+    }
+}
+
+/// Completes the fork that LIFE names, and returns the identity after it. Blocks.
+pub(super) fn complete(dir: &DataDir, mut identity: Identity) -> Result<Identity, ServeError> {
+    let (Some(fork), Some(cluster)) = (dir.fork(), identity.cluster_id) else {
+        return Ok(identity);
+    };
+    let (id, cluster) = (identity.node_id, Uuid::from_bytes(cluster).to_string());
+    let is_guest = fork.has_guest(id, dir.ticket()?);
+    let founds = is_guest && fork.founder == id && dir.first_term() < fork.term;
+    if cluster != fork.from && !founds {
+        return Ok(identity);
+    }
+    let (store, rows) = StateStore::open(dir)?;
+    let (log, start) = LogStore::open(dir, store.synced_index())?;
+    if cluster == fork.from {
+        if !is_followed(&fork, &store, &start).map_err(|error| failed(&error))? {
+            tracing::warn!("cluster {cluster} has gone on with this node, which stays in it");
+            dir.set_fork(None)?;
+            return Ok(identity);
+        }
+        dir.forget_others()?;
+        if !founds {
+            dir.set_first_term(fork.term)?;
+        }
+        if is_guest {
+            dir.check_place(true)?;
+        }
+        let to = Uuid::try_parse(&fork.to).expect("checked when it was read");
+        identity.cluster_id = Some(to.into_bytes());
+        dir.write_identity(identity)?;
+    }
+    if founds {
+        found(&fork, rows, &store, &log, &start).map_err(|error| failed(&error))?;
+        dir.set_first_term(fork.term)?;
+    }
+    Ok(identity)
+}
+
+/// Whether the fork still follows this log, which may have grown before consensus stopped.
+fn is_followed(fork: &Fork, store: &StateStore, start: &LogStart) -> io::Result<bool> {
+    let vote = start.vote.as_ref().map(|bytes| codec::decode::<Vote>("vote", bytes)).transpose()?;
+    let committed =
+        start.committed.as_ref().map(|bytes| codec::decode::<LogId>("committed log id", bytes));
+    let committed = committed.transpose()?.map_or(0, |id| id.index).max(store.synced_index());
+    Ok(fork.follows(vote.map_or(0, |vote| vote.leader_id.term), committed))
+}
+
+/// Installs the first state, unless that is done, and purges the log up to it.
+fn found(
+    fork: &Fork,
+    rows: Vec<Row>,
+    store: &StateStore,
+    log: &LogStore,
+    start: &LogStart,
+) -> io::Result<()> {
+    let state = if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) };
+    let mut state = state.map_err(damaged)?;
+    if state.header().applied.is_none_or(|at| at.term < fork.term) {
+        let bodies = replay(&mut state, log, start)?;
+        state = successor(state, fork)?;
+        let mut building = store.build()?;
+        for chunk in objects::chunks(&state) {
+            let hash = chunk.map_err(damaged)?.0.0;
+            building
+                .put_body(&bodies.get(&hash).cloned().map_or_else(|| store.body(&hash), Ok)?)?;
+        }
+        let vote = codec::encode(&Vote::new(fork.term, fork.founder));
+        durable(|done| log.save_vote(vote.to_vec(), done))?;
+        let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
+        let index = state.header().applied.map_or(0, |at| at.index);
+        store.install(building, rows, state.header_row(), index)?;
+    }
+    let last = snapshot_meta(&state)?.last_log_id.expect("a successor has applied its membership");
+    durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))
+}
+
+/// Applies the whole log, since each entry may have been acknowledged. Returns the bodies that only the log has.
+fn replay(
+    state: &mut State,
+    log: &LogStore,
+    start: &LogStart,
+) -> io::Result<BTreeMap<Hash, Arc<[u8]>>> {
+    let (mut bodies, end) = (BTreeMap::new(), start.last_index.map_or(0, |last| last + 1));
+    let next = |state: &State| state.header().applied.map_or(0, |at| at.index + 1);
+    while next(state) < end {
+        let records = log.read(next(state)..end, READ_BYTES_MAX)?;
+        if records.is_empty() {
+            return Err(damaged("its log ends early"));
+        }
+        for (index, record) in records {
+            for body in apply_entry(state, &codec::decode_record(index, &record)?)?.bodies {
+                match body.bytes {
+                    Some(bytes) => bodies.insert(body.hash.0, bytes),
+                    None => bodies.remove(&body.hash.0),
+                };
+            }
+        }
+    }
+    Ok(bodies)
+}
+
+/// The state with new counters and without leases. It has the same members, at their present addresses.
+fn successor(mut state: State, fork: &Fork) -> io::Result<State> {
+    let old = snapshot_meta(&state)?.last_membership;
+    let mut members: BTreeMap<_, _> = old.nodes().map(|(id, it)| (*id, it.clone())).collect();
+    for (id, guest) in &fork.guests {
+        members.entry(*id).and_modify(|it| it.peer_endpoint.clone_from(&guest.peer_endpoint));
+    }
+    let members = Membership::new(old.membership().get_joint_config().clone(), members);
+    let members = &codec::encode(&members.map_err(damaged)?);
+    let wall_ms = runtime::wall_ms();
+    let floor = wall_ms.saturating_mul(1000);
+    state.skip_to(LogPosition { term: fork.term, index: fork.index });
+    state
+        .into_successor(Succession { floor, random: rand::random(), wall_ms, members })
+        .map_err(damaged)
+}
+
+fn durable(start: impl FnOnce(Done)) -> io::Result<()> {
+    let (done, outcome) = mpsc::channel();
+    // The receiver waits below.
+    start(Box::new(move |result| drop(done.send(result))));
+    outcome.recv().map_err(io::Error::other)?
+}
+
+fn damaged(cause: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
+}
+
+fn failed(error: &io::Error) -> ServeError {
+    let (code, help) = if error.kind() == io::ErrorKind::InvalidData {
+        ("store-damaged", "copy the original directory of this node again, or use holdfast recover")
+    } else {
+        (
+            "data-dir-unwritable",
+            "make space for a second copy of the state, and start the node again",
+        )
+    };
+    ServeError::new(
+        code,
+        "cannot write the first state of the new cluster",
+        error.to_string(),
+        help,
+    )
+}

@@ -1,0 +1,133 @@
+//! Reads the directories of older releases, and migrates them to format 3.
+//!
+//! | format | release | log | rows | bodies |
+//! |---|---|---|---|---|
+//! | 1 | ea948bb | `log`, checked by `pages` | `sled_rows` | a database in `state-<n>/bodies/` |
+//! | 2 | 1cde42b | as today | `row_files` | the same |
+//!
+//! Invariant: the new state and log are complete and on disk before one write of CURRENT names both. Until then,
+//! the older release can still use the directory.
+
+mod log;
+mod pages;
+mod row_files;
+mod sled_rows;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use holdfast_machine::{State, objects};
+
+use super::bodies::{Bodies, Hash};
+use super::building::Building;
+use super::header::{Layout, LogFormat};
+use super::{DataDir, Row, StoreError, damage};
+
+/// Room for the first files of the new database and log.
+const ROOM_BYTES_MIN: u64 = 24 << 20;
+
+/// The rows of an older format.
+#[derive(Default)]
+struct Old {
+    /// None in place of the value of a removed row.
+    rows: BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>,
+    applied_index: u64,
+    /// The small bodies of the last checkpoint, which a crash may have kept from their database.
+    bodies: BTreeMap<Hash, Arc<[u8]>>,
+}
+
+/// Migrates a directory, unless it has today's format. Blocks for reading and writing the whole state.
+pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
+    if !dir.needs_migration() {
+        return Ok(());
+    }
+    check_room(dir)?;
+    tracing::info!("migrating the data directory to format 3, which older releases cannot open");
+    let Layout { log: log_format, generation, .. } = dir.layout();
+    let path = dir.state_path(generation + 1);
+    let (building, applied_index) =
+        damage::loading(&dir.state_path(generation), || copy_state(dir, generation))?;
+    if log_format == LogFormat::Sled {
+        log::take_over(dir, applied_index)?;
+    }
+    drop(building.finish(applied_index).map_err(StoreError::io("write", &path))?);
+    let log = if log_format == LogFormat::None { log_format } else { LogFormat::Files };
+    dir.set_layout(|layout| *layout = Layout { log, generation: generation + 1, is_legacy: false })
+        .map_err(StoreError::io("write CURRENT in", dir.path()))?;
+    dir.remove_leftovers().map_err(StoreError::io("remove the old format from", dir.path()))
+}
+
+/// Copies a generation to the next one, after checking its digest; also returns its applied index.
+fn copy_state(dir: &DataDir, number: u64) -> Result<(Building, u64), StoreError> {
+    let (path, to) = (dir.state_path(number), dir.state_path(number + 1));
+    let begin = || Building::begin(dir, number + 1, Box::new(|| Ok(())));
+    if number == 0 {
+        return Ok((begin().map_err(StoreError::io("write", &to))?, 0));
+    }
+    // The second release wrote its files before it took the log over, and until then the first one could go on.
+    let has_files = dir.layout().log == LogFormat::Files && row_files::are_in(&path);
+    let old = if sled_rows::are_in(&path) && !has_files {
+        sled_rows::read(&path, dir.fault().clone())?
+    } else {
+        row_files::read(&path)?
+    };
+    let bodies = Bodies::open(&path.join("bodies"), dir.fault().clone())?;
+    let rows = || old.rows.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+    let named = named_bodies(rows())
+        .map_err(|fault| StoreError::Corrupt { path, cause: fault.to_string() })?;
+    let copy = || {
+        let mut building = begin()?;
+        rows().try_for_each(|(key, value)| building.put_row(&key, &value))?;
+        named.iter().try_for_each(|hash| match old.bodies.get(hash) {
+            Some(bytes) => building.put_body(bytes).map(drop),
+            None => building.copy_body(&bodies, hash),
+        })?;
+        building.verify().map(|()| building)
+    };
+    Ok((copy().map_err(StoreError::io("write", &to))?, old.applied_index))
+}
+
+fn named_bodies(rows: impl Iterator<Item = Row>) -> Result<Vec<Hash>, holdfast_machine::Fault> {
+    let mut rows = rows.peekable();
+    let state = if rows.peek().is_none() { State::new() } else { State::from_rows(rows)? };
+    objects::chunks(&state).map(|chunk| Ok(chunk?.0.0)).collect()
+}
+
+/// Refuses a migration that may not fit on the disk. Opens nothing.
+fn check_room(dir: &DataDir) -> Result<(), StoreError> {
+    let (state, log) = (dir.state_path(dir.layout().generation), dir.old_log_path());
+    // In sled, rows take up to three times their size. Large bodies get a second name, not a copy.
+    let copies = [
+        (state.join("base"), 3),
+        (state.join("changes"), 3),
+        (state.join("db"), 2),
+        (state.join("bodies/db"), 2),
+        (log.join("db"), 1),
+        (log.join("large"), 1),
+    ];
+    let mut needed_bytes = ROOM_BYTES_MIN;
+    for (path, times) in copies {
+        needed_bytes += times * disk_bytes(&path).map_err(StoreError::io("look at", &path))?;
+    }
+    let free_bytes = dir.free_bytes().map_err(StoreError::io("look at", dir.path()))?;
+    if free_bytes < needed_bytes {
+        return Err(StoreError::NoRoom { path: dir.path().to_owned(), needed_bytes, free_bytes });
+    }
+    Ok(())
+}
+
+/// What a file takes on the disk, or the files in a directory; 0 if there is none.
+fn disk_bytes(path: &Path) -> io::Result<u64> {
+    match fs::metadata(path) {
+        Ok(about) if about.is_dir() => {
+            fs::read_dir(path)?.map(|entry| disk_bytes(&entry?.path())).sum()
+        }
+        Ok(about) => Ok(about.blocks() * 512),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
+}
