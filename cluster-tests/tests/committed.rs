@@ -24,15 +24,15 @@ async fn a_node_keeps_committed_entries_from_a_leader_that_lacks_them() -> anyho
     (0..3).try_for_each(|index| cluster.start_node(index))?;
     create(&cluster, "first", OBJECTS).await?;
     cluster.written_everywhere().await?;
+    let known_term = cluster.status(WITNESS).await?.header.term;
     cluster.kill_all();
 
     for index in FORGETFUL {
         put_back(&snapshot(index), &cluster.data_dir(index))?;
     }
-    // After two starts and two elections, nothing that the witness has heard gives them away.
-    for _ in 0..2 {
-        restart(&cluster, &[]).await?;
-    }
+    // Once they start in a later term than the witness knows, nothing that it has heard gives them away.
+    while restart(&cluster, &[]).await? <= known_term {}
+    restart(&cluster, &[]).await?;
     is_refused(&cluster).await?;
 
     // Now the leader's log is longer than the witness's, and purged.
@@ -73,11 +73,12 @@ async fn is_refused(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn restart(cluster: &Cluster, args: &[&str]) -> anyhow::Result<()> {
+/// Returns the term of the new leader.
+async fn restart(cluster: &Cluster, args: &[&str]) -> anyhow::Result<u64> {
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
     cluster.kill_all();
     FORGETFUL.iter().try_for_each(|index| cluster.start_node_with(*index, &args))?;
-    cluster.leader().await.map(drop)
+    Ok(cluster.status(cluster.leader().await?).await?.header.term)
 }
 
 async fn create(cluster: &Cluster, prefix: &str, count: usize) -> anyhow::Result<()> {

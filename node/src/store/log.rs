@@ -144,9 +144,8 @@ impl LogStore {
     ///
     /// They can be read when this returns, and are durable when `done` is called with success.
     pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
-        let bytes = entries.iter().map(|(_, bytes)| bytes.len()).sum();
         let entry = |(index, payload)| Record { kind: Kind::Entry, index, payload };
-        self.submit(entries.into_iter().map(entry).collect(), Some(done), bytes);
+        self.submit(entries.into_iter().map(entry).collect(), Some(done));
     }
 
     /// Replaces the vote; it is durable when `done` is called with success.
@@ -264,16 +263,16 @@ impl LogStore {
     }
 
     fn submit_one(&self, kind: Kind, index: u64, payload: Vec<u8>, done: Option<Done>) {
-        self.submit(vec![Record { kind, index, payload: payload.into() }], done, 0);
+        self.submit(vec![Record { kind, index, payload: payload.into() }], done);
     }
 
     /// Changes the tail and queues the job, as one step.
-    fn submit(&self, records: Vec<Record>, done: Option<Done>, bytes: usize) {
+    fn submit(&self, records: Vec<Record>, done: Option<Done>) {
         let shared = &self.0.shared;
         if let Err(error) = shared.files.fault().check() {
             return finish(done, Err(error));
         }
-        if let Err((done, error)) = self.queue_job(records, done, bytes) {
+        if let Err((done, error)) = self.queue_job(records, done) {
             finish(done, Err(error));
         } else if shared.files.fault().text().is_some() {
             // The fault may have come between the check and the push.
@@ -285,7 +284,6 @@ impl LogStore {
         &self,
         records: Vec<Record>,
         done: Option<Done>,
-        bytes: usize,
     ) -> Result<(), (Option<Done>, io::Error)> {
         let shared = &self.0.shared;
         let is_lazy = done.is_none();
@@ -298,11 +296,7 @@ impl LogStore {
             return Err((done, shared.files.fault().fail("change the log", &cause)));
         }
         let job = Job { number, records, done };
-        let pushed = if is_lazy {
-            shared.queue.push_lazily(job, bytes)
-        } else {
-            shared.queue.push(job, bytes)
-        };
+        let pushed = if is_lazy { shared.queue.push_lazily(job) } else { shared.queue.push(job) };
         pushed.map_err(|job| (job.done, io::Error::other("the log is closed")))
     }
 }

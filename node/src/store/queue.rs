@@ -19,17 +19,18 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How long a thread may still take to end by itself after a fault.
 const HANG_MAX: Duration = Duration::from_secs(1);
 
-/// Jobs of type `J`, each with a weight in bytes.
+/// Jobs of type `J`.
 pub(super) struct Queue<J> {
     inner: Mutex<Inner<J>>,
     /// Told when there is something to take, or the queue is closed.
     filled: Condvar,
-    /// Told when the queue was emptied, or closed.
+    /// Told when a job was finished, or the queue was closed.
     emptied: Condvar,
 }
 
 struct Inner<J> {
     jobs: VecDeque<J>,
+    /// Of the bounded jobs that are not finished, taken or not.
     bytes: usize,
     closed: bool,
     /// Whether a job is in that is worth waking up for.
@@ -67,20 +68,20 @@ impl<J> Queue<J> {
     }
 
     /// Adds a job and wakes the writer; gives the job back if the queue is closed.
-    pub(super) fn push(&self, job: J, bytes: usize) -> Result<(), J> {
+    pub(super) fn push(&self, job: J) -> Result<(), J> {
         let mut inner = self.lock();
-        inner.add(job, bytes, true)?;
+        inner.add(job, 0, true)?;
         drop(inner);
         self.filled.notify_one();
         Ok(())
     }
 
     /// Adds a job that may wait until another one wakes the writer.
-    pub(super) fn push_lazily(&self, job: J, bytes: usize) -> Result<(), J> {
-        self.lock().add(job, bytes, false)
+    pub(super) fn push_lazily(&self, job: J) -> Result<(), J> {
+        self.lock().add(job, 0, false)
     }
 
-    /// Adds a job when fewer than `bytes_max` wait; blocks until then. Wakes the writer only if it
+    /// Adds a job when fewer than `bytes_max` are unfinished; blocks until then. Wakes the writer only if it
     /// would not look by itself, or if a quarter of that waits.
     pub(super) fn push_bounded(&self, job: J, bytes: usize, bytes_max: usize) -> Result<(), J> {
         let mut inner = self.lock();
@@ -135,14 +136,20 @@ impl<J> Queue<J> {
             }
             Some(_) => {}
         }
-        inner.bytes = 0;
         inner.urgent = false;
         inner.has_timer = false;
         inner.taken_since = inner.urgent_since.take();
-        let taken = Taken { jobs: std::mem::take(&mut inner.jobs), closed: inner.closed };
-        drop(inner);
-        self.emptied.notify_all();
-        taken
+        Taken { jobs: std::mem::take(&mut inner.jobs), closed: inner.closed }
+    }
+
+    /// Notes that the writer has finished a job of [`Queue::push_bounded`]. A producer thus waits for one job, and
+    /// not for all that the writer has taken.
+    pub(super) fn release(&self, bytes: usize) {
+        let mut inner = self.lock();
+        inner.bytes -= bytes;
+        if inner.full_since.is_some() {
+            self.emptied.notify_all();
+        }
     }
 
     /// Refuses new jobs from now on.
@@ -232,13 +239,13 @@ mod tests {
     #[test]
     fn jobs_come_out_in_order_and_a_closed_queue_takes_no_more() {
         let queue = Queue::new();
-        queue.push_lazily(1, 0).expect("open");
+        queue.push_lazily(1).expect("open");
         assert!(queue.take(Some(Duration::ZERO)).jobs.into_iter().eq([1]));
         for job in 2..5 {
-            queue.push(job, 10).expect("open");
+            queue.push(job).expect("open");
         }
         queue.close();
-        assert_eq!(queue.push(9, 0), Err(9));
+        assert_eq!(queue.push(9), Err(9));
         let taken = queue.take(None);
         assert!(taken.closed && taken.jobs.into_iter().eq([2, 3, 4]));
     }
@@ -251,12 +258,11 @@ mod tests {
             let queue = queue.clone();
             thread::spawn(move || queue.push_bounded(2, 1, 100))
         };
-        let mut jobs = Vec::new();
-        while jobs.len() < 2 {
-            jobs.extend(queue.take(Some(LOOK_EVERY)).jobs);
-        }
-        assert_eq!(jobs, [1, 2]);
+        assert_eq!(queue.take(None).jobs, [1]);
+        assert!(queue.is_full(100), "it is taken, but not finished");
+        queue.release(1);
         producer.join().expect("joined").expect("open");
+        assert_eq!(queue.take(None).jobs, [2]);
     }
 
     #[test]
@@ -280,17 +286,17 @@ mod tests {
     fn a_job_is_unfinished_from_when_it_came_until_the_writer_takes_again() {
         let queue = Queue::new();
         let tick = || thread::sleep(Duration::from_millis(2));
-        queue.push_lazily(1, 0).expect("open");
+        queue.push_lazily(1).expect("open");
         tick();
         assert_eq!(queue.unfinished_for(), Duration::ZERO, "nobody waits for it");
-        queue.push(2, 0).expect("open");
+        queue.push(2).expect("open");
         tick();
         let queued = queue.unfinished_for();
         assert!(queued >= Duration::from_millis(2));
         assert_eq!(queue.take(None).jobs.len(), 2);
         tick();
         let third = Instant::now();
-        queue.push(3, 0).expect("open");
+        queue.push(3).expect("open");
         assert!(queue.unfinished_for() >= queued + Duration::from_millis(2), "it is being written");
         assert_eq!(queue.take(None).jobs.len(), 1);
         let unfinished = queue.unfinished_for();
@@ -313,6 +319,7 @@ mod tests {
             thread::yield_now();
         }
         assert_eq!(queue.take(None).jobs.len(), 1);
+        queue.release(100);
         producer.join().expect("joined").expect("open");
         assert_eq!(queue.full_for(), Duration::ZERO);
     }

@@ -46,11 +46,11 @@ pub struct RowChange {
     pub is_new: bool,
 }
 
-/// How much may wait in the queue while a checkpoint is being written, in bytes of rows and weight of bodies.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// How much may wait for the thread, in bytes of rows and weight of bodies.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// A byte of a body counts as much as so many of rows. Rows are in memory anyway, and waiting costs
 /// them little; bodies are to take little of it, so few of them fill the queue.
-const BODY_WEIGHT: usize = 32;
+const BODY_WEIGHT: usize = 8;
 const CONTAINER_BYTES: usize = 64;
 
 /// A handle to the state; clones share it, and dropping the last one is a
@@ -88,6 +88,7 @@ pub(super) enum Job {
         header: Row,
         applied_index: u64,
         bytes: u64,
+        weight: usize,
     },
     Sync(Done),
     Swap(Box<Generation>, Done),
@@ -173,7 +174,7 @@ impl StateStore {
         let (bytes, weight) =
             (weight(&rows, &bodies, 1) as u64, weight(&rows, &bodies, BODY_WEIGHT));
         shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let job = Job::Write { rows, bodies, header: header_row, applied_index, bytes };
+        let job = Job::Write { rows, bodies, header: header_row, applied_index, bytes, weight };
         let pushed = shared.queue.push_bounded(job, weight, QUEUE_BYTES_MAX);
         pushed.map_err(|_| shared.closed())
     }
@@ -336,7 +337,7 @@ impl Drop for Handle {
 
 impl Shared {
     fn submit(&self, job: Job) {
-        if let Err(job) = self.queue.push(job, 0) {
+        if let Err(job) = self.queue.push(job) {
             job.finish(Err(self.closed()));
         } else if self.dir.fault().text().is_some() {
             self.fail_all();

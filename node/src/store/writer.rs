@@ -174,7 +174,7 @@ impl Writer {
     fn work(&mut self, jobs: &mut VecDeque<Job>) -> io::Result<()> {
         while let Some(job) = jobs.pop_front() {
             match job {
-                Job::Write { rows, bodies, header, applied_index, bytes } => {
+                Job::Write { rows, bodies, header, applied_index, bytes, weight } => {
                     self.check_order(applied_index)?;
                     let bodies = self.put_files(bodies, applied_index)?;
                     // A small value removes the parts of a large one, too.
@@ -190,6 +190,7 @@ impl Writer {
                         self.checkpoint()?;
                     }
                     self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                    self.shared.queue.release(weight);
                 }
                 Job::Sync(done) => locked(&self.shared.in_flight).push(done),
                 Job::Swap(generation, done) => self.swap_in(*generation, done)?,
