@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use holdfast_client::stm::{Key, KeyError, Part};
+pub(crate) use holdfast_node::words::node_name;
 
 /// A node: `n2`, `2`, or whoever leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,11 +37,6 @@ impl fmt::Display for NodeRef {
             Self::Id(id) => f.write_str(&node_name(*id)),
         }
     }
-}
-
-/// A node id as people read it.
-pub(crate) fn node_name(id: u64) -> String {
-    format!("n{id}")
 }
 
 /// An object: `class/name`, or `name` in the class `cli`.

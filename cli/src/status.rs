@@ -22,7 +22,9 @@ pub(crate) mod text;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_client::health::{self, BrokenLink, ClusterHealth, Link, MemberState, NodeReport};
+use holdfast_client::health::{self, BrokenLink, ClusterHealth, Link, NodeReport};
+pub(crate) use holdfast_node::diagnosis::State;
+use holdfast_node::diagnosis::{self, Cluster};
 
 use crate::codes::Exit;
 use crate::names::node_name;
@@ -43,17 +45,6 @@ pub(crate) enum Verdict {
     NoQuorum,
     /// No node answers.
     Unreachable,
-}
-
-/// How a member is, as the cluster sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
-    /// It leads, or follows the leader and has caught up.
-    Sound,
-    /// It answers, but cannot serve linearizable calls.
-    NotReady,
-    /// It does not answer the leader; without a leader, the node that judges; without that, the caller.
-    Silent,
 }
 
 /// A member of the cluster, or an endpoint at which nobody answers.
@@ -223,21 +214,32 @@ impl Verdict {
     }
 }
 
-impl State {
-    /// As JSON and the metrics spell it.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Sound => "sound",
-            Self::NotReady => "not-ready",
-            Self::Silent => "silent",
-        }
-    }
-}
-
 impl Assessment {
     /// What `status` exits with.
     pub(crate) fn exit(&self) -> Exit {
         self.failure().map_or(self.verdict.exit(), |failure| failure.code.exit())
+    }
+
+    /// The facts that are put into words.
+    pub(crate) fn cluster(&self) -> Cluster {
+        Cluster {
+            verdict: match self.verdict {
+                Verdict::Healthy => health::Verdict::Healthy,
+                Verdict::Degraded => health::Verdict::Degraded,
+                Verdict::NoQuorum | Verdict::Unreachable => health::Verdict::NoQuorum,
+            },
+            judge: self.judge,
+            leader: self.leader,
+            can_lose: self.can_lose,
+            nodes: self.nodes.iter().map(NodeView::member).collect(),
+            alarms: self.alarms.clone(),
+            broken_links: self.broken_links.len(),
+        }
+    }
+
+    /// What makes it degraded, in a few words.
+    pub(crate) fn troubles(&self) -> String {
+        self.cluster().troubles()
     }
 
     /// The member with this id.
@@ -294,11 +296,7 @@ impl Assessment {
                 continue;
             };
             node.voter = member.voter;
-            node.state = match member.state() {
-                MemberState::Sound => State::Sound,
-                MemberState::NotReady | MemberState::Unspecified => State::NotReady,
-                MemberState::Silent => State::Silent,
-            };
+            node.state = member.state().into();
             node.problem = Some(member.problem.clone()).filter(|problem| !problem.is_empty());
             node.silent =
                 (node.state == State::Silent).then(|| Duration::from_millis(member.silent_ms));
@@ -358,6 +356,22 @@ impl NodeView {
     pub(crate) fn version(&self) -> Option<&str> {
         let reported = self.report.as_ref().map(|report| &*report.version);
         self.status.as_ref().map(|status| &*status.version).or(reported)
+    }
+
+    /// The facts that are put into words.
+    pub(crate) fn member(&self) -> diagnosis::Member {
+        diagnosis::Member {
+            id: self.id,
+            name: self.name(),
+            peer_endpoint: self.peer_endpoint.clone(),
+            voter: self.voter,
+            state: self.state,
+            answers_caller: self.status.is_some(),
+            problem: self.problem.clone().or_else(|| self.reason.clone()),
+            silent: self.silent,
+            version: self.version().map(str::to_owned),
+            report: self.report.clone(),
+        }
     }
 
     fn alarms(&self) -> &[String] {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+pub(crate) use holdfast_node::words::{fine, fine_millis, human, millis};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -25,41 +26,9 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(ms))
 }
 
-/// A duration for people, to about two digits.
-pub(crate) fn human(duration: Duration) -> String {
-    let ms = duration.as_millis();
-    match ms {
-        0..9_950 => {
-            let tenths = (ms + 50) / 100;
-            format!("{}.{} s", tenths / 10, tenths % 10)
-        }
-        9_950..120_000 => format!("{} s", (ms + 500) / 1_000),
-        120_000..7_200_000 => format!("{} min", ms / 60_000),
-        _ => format!("{} h", ms / 3_600_000),
-    }
-}
-
 /// A duration that was measured, to the millisecond.
 pub(crate) fn measured(duration: Duration) -> String {
     format!("{} ms", duration.as_millis())
-}
-
-/// A round trip or a sync, which may take less than a millisecond: `0.3 ms`, `160 ms`.
-pub(crate) fn fine(duration: Duration) -> String {
-    match fine_millis(duration) {
-        ms if ms < 9.95 => format!("{ms:.1} ms"),
-        ms => format!("{ms:.0} ms"),
-    }
-}
-
-/// The same for JSON, to the microsecond.
-pub(crate) fn fine_millis(duration: Duration) -> f64 {
-    duration.as_micros() as f64 / 1000.0
-}
-
-/// Milliseconds of a measured duration, as JSON shows them.
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A wall-clock time in the zone of whoever looks: the time today, with the date on other days.
@@ -77,7 +46,7 @@ fn clock_time_at(unix_ms: u64, now: Timestamp, zone: TimeZone) -> String {
 
 #[cfg(test)]
 mod tests {
-    //! What is accepted as a duration, and how one reads.
+    //! What is accepted as a duration, and how a time reads.
     use super::*;
 
     #[test]
@@ -89,19 +58,6 @@ mod tests {
         for wrong in ["10", "s", "", "-1s", "1.5s", "10 s", "99999999999999999h"] {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn durations_read_well() {
-        let read = |ms| human(Duration::from_millis(ms));
-        assert_eq!(read(0), "0.0 s");
-        assert_eq!(read(1_340), "1.3 s");
-        assert_eq!(read(6_800), "6.8 s");
-        assert_eq!(read(9_949), "9.9 s");
-        assert_eq!(read(9_950), "10 s");
-        assert_eq!(read(31_499), "31 s");
-        assert_eq!(read(720_000), "12 min");
-        assert_eq!(read(10_800_000), "3 h");
     }
 
     #[test]

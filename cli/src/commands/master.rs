@@ -28,7 +28,7 @@ pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
 
 async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     let masters = connection.call(connection.client.masters().list()).await?;
-    let reports = connection.call(plugin::read::masters(&connection.client, masters)).await?;
+    let reports = connection.call(plugin::read::masters(&connection.client, &masters)).await?;
     let has_status = reports.iter().any(MasterReport::has_status);
     let mut header = vec!["MASTER", "STATE", "LEASE LEFT", "OWNS", "LAST ACTIVE"];
     if has_status {
@@ -37,8 +37,7 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     header.push("IDLE BECAUSE");
     let mut rows = table(&header);
     let now = plugin::text::now();
-    for report in &reports {
-        let master = &report.master;
+    for (master, report) in masters.iter().zip(&reports) {
         let mut cells = vec![
             master.name.clone(),
             state(master).to_owned(),
@@ -52,7 +51,7 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
         cells.push(report.idle.clone().unwrap_or_default());
         rows.add_row(cells);
     }
-    let items = reports.iter().map(master_json).collect();
+    let items = masters.iter().zip(&reports).map(|(it, report)| master_json(it, report)).collect();
     output.list("holdfast.masters/v1", "masters", &rows, items);
     Ok(())
 }
@@ -61,10 +60,11 @@ async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<()
     let master = find(connection, name).await?;
     let sources = connection.client.change_sources();
     let owned = connection.call(sources.list(None, Some(master.id))).await?;
-    let reports = connection.call(plugin::read::masters(&connection.client, vec![master])).await?;
+    let reading = plugin::read::masters(&connection.client, std::slice::from_ref(&master));
+    let reports = connection.call(reading).await?;
     let report = reports.first().expect("each master has a report");
-    output.answer_lines(show_text(report, &owned).lines(), || {
-        let mut object = master_json(report);
+    output.answer_lines(show_text(&master, report, &owned).lines(), || {
+        let mut object = master_json(&master, report);
         object["schema"] = json!("holdfast.master/v1");
         object["changesources"] = owned.iter().map(source_json).collect();
         object
@@ -72,8 +72,7 @@ async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<()
     Ok(())
 }
 
-fn show_text(report: &MasterReport, owned: &[ChangeSource]) -> String {
-    let master = &report.master;
+fn show_text(master: &Master, report: &MasterReport, owned: &[ChangeSource]) -> String {
     let lease = match master.lease {
         Some(lease) => format!(", lease {lease}, {} left", human(master.lease_remaining)),
         None => ", no lease".to_owned(),
@@ -136,8 +135,7 @@ fn last_active(master: &Master) -> String {
     }
 }
 
-fn master_json(report: &MasterReport) -> Value {
-    let master = &report.master;
+fn master_json(master: &Master, report: &MasterReport) -> Value {
     let mut object = json!({
         "master": master.name,
         "id": master.id.to_string(),
@@ -170,6 +168,10 @@ mod tests {
         }
     }
 
+    fn no_records() -> MasterReport {
+        MasterReport::new("master-a".to_owned(), None, 1)
+    }
+
     #[test]
     fn states() {
         assert_eq!(state(&master(Some(9), true)), "alive");
@@ -182,13 +184,13 @@ mod tests {
         let owned =
             [ChangeSource { id: 5, name: "git-main".to_owned(), claimant: None, group: None }];
         assert_eq!(
-            show_text(&MasterReport::new(master(Some(9), true)), &owned),
+            show_text(&master(Some(9), true), &no_records(), &owned),
             "master-a  alive, lease 9, 6.8 s left\n  git-main  "
         );
-        let mut idle = MasterReport::new(master(None, false));
+        let mut idle = no_records();
         idle.idle = Some("its database has not answered".to_owned());
         assert_eq!(
-            show_text(&idle, &[]),
+            show_text(&master(None, false), &idle, &[]),
             "master-a  inactive, no lease\n  idle: its database has not answered"
         );
     }
@@ -196,7 +198,7 @@ mod tests {
     #[test]
     fn json_of_a_master() {
         assert_eq!(
-            master_json(&MasterReport::new(master(None, true))).to_string(),
+            master_json(&master(None, true), &no_records()).to_string(),
             "{\"claims\":1,\"id\":\"3\",\"idle\":null,\"last_active_unix_ms\":\"0\",\
              \"last_takeover\":null,\"layout\":null,\"lease\":null,\
              \"lease_remaining_ms\":null,\"master\":\"master-a\",\"schedulers\":null,\

@@ -1,8 +1,8 @@
 //! The plug-in's reports for scripts. Lists are complete here; what is not known is `null`.
 
+use holdfast_node::plugin::Layout;
 use serde_json::{Map, Value, json};
 
-use super::records::Layout;
 use super::{MasterReport, Report, SourceReport};
 use crate::units::millis;
 
@@ -44,13 +44,13 @@ pub(crate) fn poll(source: &SourceReport) -> Value {
 }
 
 fn idle(report: &Report) -> Value {
-    let reason = |m: &MasterReport| Some((m.master.name.clone(), json!(m.idle.as_ref()?)));
+    let reason = |m: &MasterReport| Some((m.name.clone(), json!(m.idle.as_ref()?)));
     Value::Object(report.masters.iter().filter_map(reason).collect::<Map<_, _>>())
 }
 
 fn buildbot(report: &Report) -> Value {
     let masters = report.masters.iter().filter(|m| m.has_status()).map(|m| {
-        let mut object = json!({ "master": m.master.name, "alive": m.master.lease.is_some() });
+        let mut object = json!({ "master": m.name, "alive": m.lease.is_some() });
         add_to_master(&mut object, m);
         object
     });

@@ -8,19 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_client::{ChangeSource, Client, Error, Master, StateItem};
+use holdfast_node::plugin::{
+    self, IDLE_KEY, Layout, MASTER_CLASS, POLL_CLASS, POLL_KEY, Poll, Polls, Recorded, STATUS_KEY,
+};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::records::{self, Layout, Poll, Status};
-use super::{MasterReport, Polls, Report, SourceReport, source_names};
-
-/// The class of the object that is named after a master, and its keys.
-const MASTER_CLASS: &str = "holdfast.buildbot.Master";
-const IDLE_KEY: &str = "idle";
-const STATUS_KEY: &str = "status";
-/// The class of the object that is named after a change source, and its key.
-const POLL_CLASS: &str = "holdfast.buildbot.Poll";
-const POLL_KEY: &str = "poll";
+use super::{MasterReport, Report, SourceReport};
 
 /// Objects that are read at a time: all of most sites, and far below the number of calls that a node lets wait.
 const READS_MAX: usize = 128;
@@ -34,24 +28,24 @@ const THOROUGH_PAGES_MAX: usize = 20;
 /// that slow polls do not hide the masters.
 pub(crate) async fn report(client: &Client, within: Duration) -> Option<Report> {
     let (cluster_masters, cluster_sources) = (client.masters(), client.change_sources());
-    let reading = async { masters(client, cluster_masters.list().await?).await };
+    let reading = async { masters(client, &cluster_masters.list().await?).await };
     let (masters, recorded) =
         tokio::join!(timeout(within, reading), timeout(within, cluster_sources.list(None, None)));
     let masters = masters.ok()?.ok()?;
     let Ok(Ok(recorded)) = recorded else {
         return Some(Report { masters, sources: Vec::new(), has_all_polls: false });
     };
-    let mut polls = Polls::new();
+    let (recorded, mut polls) = (owners(&recorded), Polls::new());
     let reading = find_polls(client, &masters, &recorded, QUICK_PAGES_MAX, &mut polls);
     let has_all_polls = matches!(timeout(within, reading).await, Ok(Ok(())));
-    let sources = super::sources(&masters, &recorded, polls);
+    let sources = plugin::sources(&masters, &recorded, polls);
     Some(Report { masters, sources, has_all_polls })
 }
 
 /// Reads the records of these masters, and keeps their order.
 pub(crate) async fn masters(
     client: &Client,
-    masters: Vec<Master>,
+    masters: &[Master],
 ) -> Result<Vec<MasterReport>, Error> {
     let names = masters.iter().map(|master| master.name.clone()).collect();
     let mut stored = BTreeMap::new();
@@ -59,17 +53,13 @@ pub(crate) async fn masters(
         stored.insert(name, items);
     })
     .await?;
-    let describe = |master: Master| {
+    let describe = |master: &Master| {
         let items = stored.remove(&master.name).unwrap_or_default();
-        let value = |key: &str| items.iter().find(|item| item.name == key);
-        let mut report = MasterReport::new(master);
-        if report.master.claims == 0 {
-            report.idle = value(IDLE_KEY).map(|item| records::reason(&item.bytes));
-        }
-        report.status = value(STATUS_KEY).map(|item| Status::parse(&item.bytes));
-        report
+        let value = |key: &str| Some(&*items.iter().find(|item| item.name == key)?.bytes);
+        MasterReport::new(master.name.clone(), master.lease, master.claims)
+            .with_records(value(IDLE_KEY), value(STATUS_KEY))
     };
-    Ok(masters.into_iter().map(describe).collect())
+    Ok(masters.iter().map(describe).collect())
 }
 
 /// Reads the change sources of both layouts; `recorded` are all that the cluster has a record of.
@@ -77,21 +67,26 @@ pub(crate) async fn sources(
     client: &Client,
     recorded: &[ChangeSource],
 ) -> Result<Vec<SourceReport>, Error> {
-    let masters = masters(client, client.masters().list().await?).await?;
-    let mut polls = Polls::new();
-    find_polls(client, &masters, recorded, THOROUGH_PAGES_MAX, &mut polls).await?;
-    Ok(super::sources(&masters, recorded, polls))
+    let masters = masters(client, &client.masters().list().await?).await?;
+    let (recorded, mut polls) = (owners(recorded), Polls::new());
+    find_polls(client, &masters, &recorded, THOROUGH_PAGES_MAX, &mut polls).await?;
+    Ok(plugin::sources(&masters, &recorded, polls))
+}
+
+fn owners(sources: &[ChangeSource]) -> Recorded<'_> {
+    let owners = sources.iter().map(|source| (source, source.claimant.as_ref()));
+    owners.map(|(source, owner)| (&*source.name, owner.map(|it| &*it.master_name))).collect()
 }
 
 /// Reads the polls of the change sources whose names are known, and of those that a search finds.
 async fn find_polls(
     client: &Client,
     masters: &[MasterReport],
-    recorded: &[ChangeSource],
+    recorded: &Recorded<'_>,
     pages_max: usize,
     polls: &mut Polls,
 ) -> Result<(), Error> {
-    let known = source_names(masters, recorded);
+    let known = plugin::source_names(masters, recorded);
     let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
     let search = search_polls(client, if has_shared { pages_max } else { 0 });
     let (read, found) = tokio::join!(read_polls(client, known.clone(), polls), search);
@@ -122,7 +117,9 @@ async fn read_polls(
     polls: &mut Polls,
 ) -> Result<(), Error> {
     read_each(client, POLL_CLASS, &[POLL_KEY], names, |name, items| {
-        if let Some(poll) = items.first().and_then(Poll::parse) {
+        if let Some(poll) =
+            items.first().and_then(|item| Poll::parse(&item.bytes, item.mod_revision))
+        {
             polls.insert(name, poll);
         }
     })

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use holdfast_client::{ChangeSource, Claimant, Master, StateItem};
+use holdfast_node::plugin::{self, NAMES_MAX, Poll, Polls};
 use serde_json::{Value, json};
 
-use super::records::{NAMES_MAX, Poll, Status};
-use super::{MasterReport, Polls, Report, SourceReport, text};
+use super::{MasterReport, Report, SourceReport, text};
 
 const NOW: Duration = Duration::from_secs(10_000);
 /// Polls are written at this revision.
@@ -14,17 +13,8 @@ const WRITTEN: u64 = 50;
 const LEASE: Option<u64> = Some(WRITTEN - 1);
 
 fn master(name: &str, lease: Option<u64>, status: Option<Value>) -> MasterReport {
-    let master = Master {
-        id: 1,
-        name: name.to_owned(),
-        active: lease.is_some(),
-        lease,
-        lease_remaining: Duration::ZERO,
-        last_active_unix_ms: 0,
-        claims: 0,
-    };
-    let status = status.map(|status| Status::parse(status.to_string().as_bytes()));
-    MasterReport { master, idle: None, status }
+    let status = status.map(|status| status.to_string().into_bytes());
+    MasterReport::new(name.to_owned(), lease, 0).with_records(None, status.as_deref())
 }
 
 fn shared(name: &str, lease: Option<u64>, sources: &[&str]) -> MasterReport {
@@ -43,30 +33,18 @@ fn heir(name: &str, from: &str, schedulers: &[String], sources: &[&str]) -> Mast
     master(name, LEASE, Some(status))
 }
 
-fn recorded(name: &str, owner: Option<&str>) -> ChangeSource {
-    let claimant = owner.map(|owner| Claimant {
-        master: 1,
-        master_name: owner.to_owned(),
-        token: 12,
-        lease: LEASE,
-        lease_remaining: Duration::ZERO,
-    });
-    ChangeSource { id: 5, name: name.to_owned(), claimant, group: None }
-}
-
 fn poll(source: &str, master: &str, finished: Option<u64>, overdue: Option<u64>) -> (String, Poll) {
     let record = json!({ "master": master, "finished_at": finished, "overdue_since": overdue, "limit": 600 });
-    let bytes = record.to_string().into_bytes();
-    let item = StateItem { name: "poll".to_owned(), bytes, mod_revision: WRITTEN };
-    (source.to_owned(), Poll::parse(&item).unwrap())
+    (source.to_owned(), Poll::parse(record.to_string().as_bytes(), WRITTEN).unwrap())
 }
 
-fn report(masters: Vec<MasterReport>, recorded: &[ChangeSource], polls: Polls) -> Report {
-    Report { sources: super::sources(&masters, recorded, polls), masters, has_all_polls: true }
+fn report(masters: Vec<MasterReport>, recorded: &[(&str, Option<&str>)], polls: Polls) -> Report {
+    let sources = plugin::sources(&masters, &recorded.iter().copied().collect(), polls);
+    Report { sources, masters, has_all_polls: true }
 }
 
 /// The source `git`, whose record says that its poll on master `a` is overdue.
-fn hung(masters: Vec<MasterReport>, recorded: &[ChangeSource]) -> SourceReport {
+fn hung(masters: Vec<MasterReport>, recorded: &[(&str, Option<&str>)]) -> SourceReport {
     let polls = [poll("git", "a", Some(9_160), Some(9_280))].into();
     report(masters, recorded, polls).sources.into_iter().find(|s| s.name == "git").unwrap()
 }
@@ -143,7 +121,7 @@ fn json_has_the_names_and_no_lists_of_a_master_without_a_lease() {
 
 #[test]
 fn polls_that_were_not_read_are_reported_only_where_the_plugin_stores_them() {
-    let sources = [recorded("git", Some("a"))];
+    let sources = [("git", Some("a"))];
     let mut older = report(vec![master("a", LEASE, None)], &sources, Polls::new());
     older.has_all_polls = false;
     assert!(text::status_lines(&older, NOW).is_empty());
@@ -155,7 +133,7 @@ fn polls_that_were_not_read_are_reported_only_where_the_plugin_stores_them() {
 fn a_poll_is_overdue_only_while_it_can_hold_its_source_up() {
     let is_overdue = |lease, owner: Option<&str>| {
         let masters = vec![master("a", lease, None), master("b", LEASE, None)];
-        hung(masters, &[recorded("git", owner)]).overdue_since_unix_ms().is_some()
+        hung(masters, &[("git", owner)]).overdue_since_unix_ms().is_some()
     };
     assert!(is_overdue(LEASE, Some("a")));
     assert!(is_overdue(Some(WRITTEN + 1), Some("a")), "a new lease does not end a poll");
@@ -183,7 +161,7 @@ fn a_shared_source_belongs_to_the_live_master_that_lists_it() {
 #[test]
 fn a_site_that_has_changed_its_layout_shows_the_present_one() {
     let is_shared = |lease, owner: Option<&str>| {
-        hung(vec![shared("a", lease, &["git"])], &[recorded("git", owner)]).is_shared
+        hung(vec![shared("a", lease, &["git"])], &[("git", owner)]).is_shared
     };
     assert!(is_shared(LEASE, None));
     assert!(!is_shared(None, None));

@@ -5,22 +5,20 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::records::{Layout, NAMES_MAX, Takeover};
+pub(crate) use holdfast_node::plugin::text::owns;
+use holdfast_node::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX, count};
+use holdfast_node::plugin::{Layout, Takeover};
+use holdfast_node::words::ago;
+
 use super::{MasterReport, Report, SourceReport};
 use crate::escape::one_line;
 use crate::output::{table, table_text};
 use crate::roles::counted;
-use crate::units::human;
 
 /// Masters in `status`: more than the largest known site has (14).
 const MASTERS_MAX: usize = 20;
 /// Change sources in `status`, and names in a line: what a person takes in at a glance.
 const SHOWN_MAX: usize = 10;
-/// Overdue polls with a warning each. An outage of the network makes all polls hang, for one reason.
-const WARNINGS_MAX: usize = 5;
-
-const OVERDUE_HELP: &str = "   help: on that master, end the command that hangs (such as git), or restart the master.\n         \
-     A first clone may only need more time. With poll_limit set in master.cfg, another master takes over.";
 
 /// The headers of [`master_cells`].
 pub(crate) const MASTER_COLUMNS: [&str; 3] = ["LAYOUT", "SCHEDULERS", "LAST TAKE-OVER"];
@@ -34,7 +32,7 @@ pub(crate) fn now() -> Duration {
 pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
     let idle = report.masters.iter().filter_map(|m| {
         let reason = m.idle.as_ref()?;
-        Some(format!("master {} is idle: {}", one_line(&m.master.name), one_line(reason)))
+        Some(format!("master {} is idle: {}", one_line(&m.name), one_line(reason)))
     });
     let mut lines: Vec<String> = idle.collect();
     let mut warnings = warnings(&report.sources, now);
@@ -59,12 +57,6 @@ pub(crate) fn master_cells(report: &MasterReport, now: Duration) -> [String; 3] 
     [layout(report), report.schedulers().map_or_else(absent, count), takeover]
 }
 
-/// How many change sources a master runs, in either layout.
-pub(crate) fn owns(report: &MasterReport) -> String {
-    let shared = report.change_sources().filter(|names| !names.is_empty());
-    shared.map_or_else(|| report.master.claims.to_string(), count)
-}
-
 /// What `master show` prints below the master.
 pub(crate) fn master_lines(report: &MasterReport, now: Duration) -> Vec<String> {
     let lines = [
@@ -80,9 +72,12 @@ pub(crate) fn master_lines(report: &MasterReport, now: Duration) -> Vec<String> 
 
 /// "12 s ago", "never", or "14 min ago (overdue)".
 pub(crate) fn last_poll(source: &SourceReport, now: Duration) -> String {
-    let Some(poll) = &source.poll else { return absent() };
-    let finished = poll.finished_unix_ms.map_or_else(|| "never".to_owned(), |ms| ago(ms, now));
-    if poll.overdue_since_unix_ms.is_some() { format!("{finished} (overdue)") } else { finished }
+    let finished = text::last_poll(source, now).unwrap_or_else(absent);
+    if source.overdue_since_unix_ms().is_some() {
+        format!("{finished} (overdue)")
+    } else {
+        finished
+    }
 }
 
 /// A line for each overdue poll, oldest first, and what to do; empty if no poll is overdue.
@@ -90,45 +85,36 @@ pub(crate) fn warnings<'a>(
     sources: impl IntoIterator<Item = &'a SourceReport>,
     now: Duration,
 ) -> Vec<String> {
-    let mut overdue: Vec<_> = sources
-        .into_iter()
-        .filter_map(|s| Some((s.overdue_since_unix_ms()?, &s.name, s.poll.as_ref()?)))
-        .collect();
-    overdue.sort_by_key(|(since, ..)| *since);
+    let overdue = text::overdue(sources, now);
     let mut lines = Vec::new();
-    for (since, name, poll) in overdue.iter().take(WARNINGS_MAX) {
-        // It has run for the limit at least, even if the master's clock is ahead of ours.
-        let running = human(age(*since, now).max(poll.limit.unwrap_or_default()));
-        let limit = poll.limit.map(|l| format!(" (limit {})", human(l))).unwrap_or_default();
-        let master = poll.master.as_deref().unwrap_or_default();
+    for Overdue { source, master, running } in overdue.iter().take(WARNINGS_MAX) {
         lines.push(one_line(&format!(
-            "warning: {name} gets no new changes: its poll on {master} has run for {running}{limit}"
+            "warning: {source} gets no new changes: its poll on {master} has run for {running}"
         )));
     }
     if overdue.len() > WARNINGS_MAX {
         lines.push(format!("warning: {} polls are overdue in all", overdue.len()));
     }
     if !overdue.is_empty() {
-        lines.push(OVERDUE_HELP.to_owned());
+        lines.push(format!("   help: {}", OVERDUE_HELP.join("\n         ")));
     }
     lines
 }
 
 /// The masters that are alive, and the newest take-over by any master.
 fn masters_block(masters: &[MasterReport], now: Duration) -> Vec<String> {
-    let alive: Vec<_> =
-        masters.iter().filter(|m| m.has_status() && m.master.lease.is_some()).collect();
+    let alive: Vec<_> = masters.iter().filter(|m| m.has_status() && m.lease.is_some()).collect();
     let mut rows = table(&["MASTER", "LAYOUT", "SCHEDULERS", "CHANGE SOURCES"]);
     for report in alive.iter().take(MASTERS_MAX) {
         let [layout, schedulers, _] = master_cells(report, now);
-        rows.add_row([report.master.name.clone(), layout, schedulers, owns(report)]);
+        rows.add_row([report.name.clone(), layout, schedulers, owns(report)]);
     }
     let mut lines = Vec::new();
     if !alive.is_empty() {
         lines.push(table_text(&rows));
     }
     lines.extend(left_out(alive.len(), MASTERS_MAX, "master", "master list"));
-    let takeovers = masters.iter().filter_map(|m| Some((&m.master.name, m.takeover()?)));
+    let takeovers = masters.iter().filter_map(|m| Some((&m.name, m.takeover()?)));
     lines.extend(takeovers.max_by_key(|(_, t)| t.at_unix_ms).map(|(heir, takeover)| {
         one_line(&format!("last take-over: {heir} took {}", takeover_text(takeover, now)))
     }));
@@ -177,19 +163,6 @@ fn names_text(names: &[String]) -> String {
         1..=SHOWN_MAX => names.join(", "),
         _ => format!("{}, … ({} in all; see -o json)", names[..SHOWN_MAX].join(", "), count(names)),
     }
-}
-
-/// The length of a list, which the plug-in may have cut.
-fn count(names: &[String]) -> String {
-    format!("{}{}", names.len(), if names.len() >= NAMES_MAX { "+" } else { "" })
-}
-
-fn ago(unix_ms: u64, now: Duration) -> String {
-    format!("{} ago", human(age(unix_ms, now)))
-}
-
-fn age(unix_ms: u64, now: Duration) -> Duration {
-    now.saturating_sub(Duration::from_millis(unix_ms))
 }
 
 fn absent() -> String {

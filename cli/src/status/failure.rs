@@ -3,10 +3,9 @@
 //! Invariant: the help mentions lost disks, which leads to `recover`, only if moved nodes are waiting, or if a majority
 //! of the voters answers neither the caller nor the node that judges, and the caller reaches that node at its own address.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::text::unreachable;
-use super::{Assessment, NodeView, Verdict};
+use super::{Assessment, Verdict};
 use crate::codes::Code;
 use crate::errors::Failure;
 use crate::names::node_name;
@@ -24,7 +23,7 @@ impl Assessment {
         }
         match self.verdict {
             Verdict::Healthy | Verdict::Degraded => None,
-            Verdict::NoQuorum => Some(self.moved().unwrap_or_else(|| self.no_quorum())),
+            Verdict::NoQuorum => Some(self.no_quorum()),
             Verdict::Unreachable => Some(self.unreachable()),
         }
     }
@@ -65,62 +64,11 @@ impl Assessment {
             ))
     }
 
-    /// Nodes on moved directories wait, and say for what.
-    fn moved(&self) -> Option<Failure> {
-        let reports = self.nodes.iter().flat_map(|node| &node.report);
-        let waits: BTreeSet<&str> =
-            reports.filter_map(|report| report.not_ready.strip_prefix("moved: ")).collect();
-        let help = "start all voters, the copies with --moved, and at new addresses with --join HOST:PORT \
-                    of another one. To go back, stop the copies, then start the originals. If disks are \
-                    lost: holdfast help no-quorum";
-        let failure =
-            Failure::new(Code::NoQuorum, "the cluster cannot commit writes while it is moved");
-        (!waits.is_empty()).then(|| failure.cause(Vec::from_iter(waits).join("; ")).help(help))
-    }
-
     fn no_quorum(&self) -> Failure {
-        if self.voters().count() == 0 {
+        let Some(outage) = self.cluster().outage(self.doubt()) else {
             return self.heard_from_nobody();
-        }
-        let failure = Failure::new(Code::NoQuorum, "the cluster cannot commit writes");
-        let (running, missing): (Vec<_>, Vec<_>) = self.voters().partition(|node| node.runs());
-        let names = |nodes: &[&NodeView]| nodes.iter().map(|node| node.name()).collect::<Vec<_>>();
-        let (running_names, missing_names) = (names(&running), names(&missing));
-        let verb = if running.len() == 1 { "answers" } else { "answer" };
-        let (count, who) = (self.voters().count(), running_names.join(", "));
-        let cause = format!("{} of {count} voters {verb} ({who})", running.len());
-        if running.len() >= self.quorum() {
-            let mut help = "look again in a second; holdfast doctor shows the links between the \
-                            nodes. Stale reads work with --local."
-                .to_owned();
-            if !missing.is_empty() {
-                help += &format!(
-                    " If this lasts, bring back {}: an unfinished change of the members also needs a \
-                     majority of the voters before it.",
-                    listed(&missing_names, "and")
-                );
-            }
-            let why =
-                "none of them leads, so an election is under way or they cannot reach each other";
-            return failure.cause(format!("{cause}; {why}")).help(help);
-        }
-        let away: Vec<String> = missing.iter().map(|node| unreachable(node)).collect();
-        let whom = match self.quorum() - running.len() {
-            1 => listed(&missing_names, "or"),
-            all if all == missing.len() => listed(&missing_names, "and"),
-            some => format!("{some} of {}", listed(&missing_names, "and")),
         };
-        let help = match self.doubt() {
-            Some(doubt) => format!(
-                "{doubt}: run holdfast status where the other nodes can be reached. If they are \
-                 down, bring back {whom}. Stale reads work with --local."
-            ),
-            None => format!(
-                "bring back {whom}. Stale reads work with --local. If disks are lost: holdfast help \
-                 no-quorum"
-            ),
-        };
-        failure.cause(format!("{cause}; {}", away.join(", "))).help(help)
+        Failure::new(Code::NoQuorum, outage.what).cause(outage.cause).help(outage.help)
     }
 
     /// Why the missing voters may have a quorum that the caller cannot see.
@@ -142,6 +90,10 @@ impl Assessment {
             .iter()
             .map(|node| format!("{}: {}", node.endpoint, node.reason.clone().unwrap_or_default()))
             .collect();
+        if tried.iter().any(|line| line.contains("waiting to join a cluster: ")) {
+            let failure = Failure::new(Code::Unreachable, "no member of a cluster answered");
+            return tried.into_iter().fold(failure, Failure::and_cause);
+        }
         Failure::new(Code::Unreachable, "no node answered")
             .cause(tried.join("; "))
             .help(UNREACHABLE_HELP)

@@ -1,8 +1,8 @@
 //! The verdict for scripts.
 
+use holdfast_node::diagnosis::round_trip;
 use serde_json::{Value, json};
 
-use super::text::round_trip;
 use super::{Assessment, NodeView};
 use crate::names::node_name;
 use crate::roles;

@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-use holdfast_client::health::Link;
+use holdfast_node::diagnosis::round_trip;
 
-use super::{Assessment, NodeView, State, Verdict};
+use super::{Assessment, NodeView};
 use crate::escape::one_line;
 use crate::names::node_name;
 use crate::output::{table, table_text};
-use crate::roles::{can_fail, counted, listed};
+use crate::roles::{counted, listed};
 use crate::units::{clock_time, fine, human};
 
 /// The verdict, a summary, and a line for everything that is wrong.
 pub(crate) fn text(assessment: &Assessment) -> String {
-    let mut lines = vec![headline(assessment), summary(assessment)];
+    let cluster = assessment.cluster();
+    let mut lines = vec![cluster.headline(), summary(assessment)];
     for node in &assessment.nodes {
-        lines.extend(node.problem.is_some().then(|| trouble(assessment, node)));
+        lines.extend(node.problem.is_some().then(|| cluster.trouble(&node.member())));
     }
     for (node, alarm) in &assessment.alarms {
         lines.push(format!("alarm {}: {alarm}", node_name(*node)));
@@ -27,34 +28,6 @@ pub(crate) fn text(assessment: &Assessment) -> String {
         false => lines.extend(link_line(assessment)),
     }
     lines.join("\n")
-}
-
-/// "Healthy. One more node can fail."
-pub(crate) fn headline(assessment: &Assessment) -> String {
-    let spare = can_fail(assessment.can_lose, " more");
-    match assessment.verdict {
-        Verdict::Healthy => format!("Healthy. {spare}"),
-        Verdict::Degraded => format!("Degraded: {}. {spare}", assessment.troubles()),
-        Verdict::NoQuorum | Verdict::Unreachable => "No quorum.".to_owned(),
-    }
-}
-
-/// What is wrong with a member that is not sound, and who says so.
-pub(crate) fn trouble(assessment: &Assessment, node: &NodeView) -> String {
-    let name = node.name();
-    let what = match (node.state, assessment.judge, assessment.leader) {
-        (State::Sound | State::NotReady, _, _) => format!("{name} is not ready"),
-        (State::Silent, None, _) => format!("{name} does not answer here"),
-        (State::Silent, Some(judge), leader) => {
-            let who = leader.map_or_else(|| node_name(judge), |_| "the leader".to_owned());
-            let here = if node.status.is_some() { ", which answers here" } else { "" };
-            format!("{who} cannot reach {name}{here}")
-        }
-    };
-    match node.problem.as_ref().or(node.reason.as_ref()) {
-        Some(cause) => format!("{what}: {cause}"),
-        None => what,
-    }
 }
 
 /// The line about the members that only the caller cannot reach.
@@ -85,38 +58,7 @@ pub(crate) fn link_table(assessment: &Assessment) -> String {
     table_text(&rows)
 }
 
-/// The round trip of a link that works.
-pub(crate) fn round_trip(link: &Link) -> Option<Duration> {
-    link.round_trip_us.filter(|_| !link.failing).map(Duration::from_micros)
-}
-
-/// "n2 unreachable 31 s", without the time if no node tells it.
-pub(super) fn unreachable(node: &NodeView) -> String {
-    let what = if node.status.is_some() { "cut off" } else { "unreachable" };
-    match node.silent {
-        Some(silent) => format!("{} {what} {}", node.name(), human(silent)),
-        None => format!("{} {what}", node.name()),
-    }
-}
-
 impl Assessment {
-    /// What makes it degraded, in a few words.
-    pub(crate) fn troubles(&self) -> String {
-        let of_node = |node: &NodeView| match node.state {
-            State::Sound => None,
-            State::NotReady => Some(format!("{} not ready", node.name())),
-            State::Silent => Some(unreachable(node)),
-        };
-        let mut troubles: Vec<String> = self.nodes.iter().filter_map(of_node).collect();
-        if !self.broken_links.is_empty() {
-            troubles.push(counted(self.broken_links.len(), "broken link"));
-        }
-        if !self.alarms.is_empty() {
-            troubles.push(counted(self.alarms.len(), "alarm"));
-        }
-        troubles.join(", ")
-    }
-
     /// When the leader was elected, as it says itself, else as any node says; 0 if none does.
     pub(super) fn leader_since_unix_ms(&self) -> u64 {
         let told = |node: &NodeView| node.status.as_ref().map(|s| s.leader_since_unix_ms);

@@ -3,14 +3,14 @@
 //! It exits as `status` does, except with 1 if the cluster is healthy and a check warns. Notes change nothing.
 
 mod checks;
-mod remedies;
 #[cfg(test)]
 mod tests;
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use holdfast_node::diagnosis::{Backup, Finding, Level};
+use holdfast_node::words::size;
 use holdfast_proto::v1::Security;
-use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 
 use super::status::{last_backup, security};
@@ -32,34 +32,6 @@ struct Facts {
     cluster: Assessment,
     security: Security,
     backup: Backup,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Backup {
-    /// No node told it in time.
-    Unknown,
-    Never,
-    Age(Duration),
-}
-
-/// How much a finding matters; the worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
-    /// The cluster is not healthy because of it.
-    Problem,
-    /// It puts the cluster or its data at risk.
-    Warning,
-    /// It may be intended.
-    Note,
-}
-
-#[derive(Debug)]
-struct Finding {
-    level: Level,
-    /// A stable name for scripts.
-    check: &'static str,
-    what: String,
-    help: String,
 }
 
 /// Makes all checks, and prints what they find.
@@ -93,16 +65,6 @@ fn exit(cluster: &Assessment, findings: &[Finding]) -> Exit {
     if warns && cluster.exit() == Exit::Done { Exit::No } else { cluster.exit() }
 }
 
-impl Level {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Problem => "problem",
-            Self::Warning => "warning",
-            Self::Note => "note",
-        }
-    }
-}
-
 fn text(cluster: &Assessment, findings: &[Finding], took: Duration) -> String {
     let mut blocks = vec![node_table(cluster)];
     let links = cluster.links().count();
@@ -122,14 +84,13 @@ fn text(cluster: &Assessment, findings: &[Finding], took: Duration) -> String {
         counted(links, "link"),
         human(took),
         if counts.is_empty() { "no findings".to_owned() } else { counts.join(", ") },
-        status::text::headline(cluster),
+        cluster.cluster().headline(),
     ));
     blocks.join("\n\n")
 }
 
 fn node_table(cluster: &Assessment) -> String {
     let mut rows = table(&["NODE", "ROLE", "STATE", "VERSION", "SYNC", "DATA", "DISK FREE"]);
-    let size = |bytes| BinaryBytes(bytes).to_string();
     for node in &cluster.nodes {
         let report = node.report.as_ref();
         let cells = [
@@ -137,7 +98,7 @@ fn node_table(cluster: &Assessment) -> String {
             Some(roles::of_member(node.id == cluster.leader, node.voter).to_owned()),
             Some(node.state.name().to_owned()),
             node.version().map(str::to_owned),
-            sync_time(node).map(fine),
+            node.member().sync_time().map(fine),
             report.map(|it| format!("{} of {}", size(it.state_bytes), size(it.quota_bytes))),
             report.and_then(|it| it.disk_free_bytes).map(size),
         ];
@@ -146,15 +107,11 @@ fn node_table(cluster: &Assessment) -> String {
     table_text(&rows)
 }
 
-fn sync_time(node: &NodeView) -> Option<Duration> {
-    node.report.as_ref()?.sync_us.map(Duration::from_micros)
-}
-
 fn json(facts: &Facts, findings: &[Finding], took: Duration) -> Value {
     let cluster = &facts.cluster;
     let node = |node: &NodeView| {
         let (mut json, report) = (status::json::node(node), node.report.as_ref());
-        json["sync_ms"] = json!(sync_time(node).map(fine_millis));
+        json["sync_ms"] = json!(node.member().sync_time().map(fine_millis));
         json["state_bytes"] = json!(report.map(|it| it.state_bytes.to_string()));
         json["quota_bytes"] = json!(report.map(|it| it.quota_bytes.to_string()));
         json["disk_free_bytes"] =

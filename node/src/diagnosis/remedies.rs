@@ -1,10 +1,8 @@
 //! What to do about each finding.
 
-use crate::status::NodeView;
+use super::Member;
 
 pub(super) const BACKUP: &str = "run holdfast backup FILE, and have a timer do it daily";
-pub(super) const CALLER: &str = "that is normal behind a proxy or a tunnel. Otherwise open the client \
-     port, or correct --advertise-client: clients here cannot fail over to these nodes";
 pub(super) const SETTINGS: &str = "give all nodes the same value, or the cluster behaves differently \
      under each leader; holdfast config show --origin says where a value comes from";
 pub(super) const SLOW_DISK: &str =
@@ -18,18 +16,17 @@ pub(super) const VERSIONS: &str = "finish the upgrade, one node at a time; befor
      holdfast status says that one more node can fail";
 
 /// For a node that runs, and that another one cannot reach.
-pub(super) fn link(to: &NodeView) -> String {
+pub(super) fn link(to: &Member) -> String {
     format!(
         "let the nodes reach each other in both directions; {} is at {}. Check firewalls, routes and \
          --advertise-peer",
-        to.name(),
-        to.peer_endpoint
+        to.name, to.peer_endpoint
     )
 }
 
 /// For a node that answers nobody.
-pub(super) fn silent(node: &NodeView, has_quorum: bool) -> String {
-    let name = node.name();
+pub(super) fn silent(node: &Member, has_quorum: bool) -> String {
+    let name = &node.name;
     let start = format!("start {name}, or check its log and the network to {}", node.peer_endpoint);
     match has_quorum {
         true => format!("{start}. If its disk is lost: holdfast members replace {name}"),
@@ -37,8 +34,8 @@ pub(super) fn silent(node: &NodeView, has_quorum: bool) -> String {
     }
 }
 
-pub(super) fn not_ready(node: &NodeView) -> String {
-    format!("wait, and stop no other node meanwhile. If it lasts, read the log of {}", node.name())
+pub(super) fn not_ready(node: &Member) -> String {
+    format!("wait, and stop no other node meanwhile. If it lasts, read the log of {}", node.name)
 }
 
 /// For an alarm, whose text begins with its name.

@@ -5,19 +5,28 @@
 
 use std::time::Duration;
 
-use holdfast_client::StateItem;
+use holdfast_machine::limits::NAME_BYTES_MAX;
 use serde_json::Value;
 
-use crate::units::millis;
+use crate::words::millis;
 
-/// The cluster's limit for names. A longer text names nothing, and a lookup of it would be refused.
-const NAME_BYTES_MAX: usize = 1024;
+/// The class of the object that is named after a master.
+pub const MASTER_CLASS: &str = "holdfast.buildbot.Master";
+/// Its key for the reason why the master owns nothing.
+pub const IDLE_KEY: &str = "idle";
+/// Its key for the layout, the lists and the last take-over.
+pub const STATUS_KEY: &str = "status";
+/// The class of the object that is named after a change source.
+pub const POLL_CLASS: &str = "holdfast.buildbot.Poll";
+/// Its key for the [`Poll`].
+pub const POLL_KEY: &str = "poll";
+
 /// The plug-in cuts its lists of names at this length.
-pub(super) const NAMES_MAX: usize = 1000;
+pub const NAMES_MAX: usize = 1000;
 
 /// Where a master keeps its claims.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Layout {
+pub enum Layout {
     /// In a database that it shares with other masters.
     Shared,
     /// In the cluster; it has its own database.
@@ -28,39 +37,46 @@ pub(super) enum Layout {
 
 /// What a master says about itself. The lists are true only while it has a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Status {
+pub(crate) struct Status {
+    /// Where it keeps its claims.
     pub(super) layout: Layout,
+    /// The active schedulers.
     pub(super) schedulers: Option<Vec<String>>,
+    /// The active change sources of the shared layout.
     pub(super) change_sources: Option<Vec<String>>,
-    pub(super) takeover: Option<Takeover>,
+    /// Its last take-over.
+    pub(crate) takeover: Option<Takeover>,
 }
 
 /// The last time that a master took over from another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Takeover {
-    pub(super) from: String,
-    pub(super) at_unix_ms: u64,
+pub struct Takeover {
+    /// The master that was silent.
+    pub from: String,
+    /// By the heir's wall clock.
+    pub at_unix_ms: u64,
     /// `claims` or `builds`.
-    pub(super) what: String,
+    pub what: String,
 }
 
 /// The state of a change source's polls.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Poll {
+pub struct Poll {
     /// The master that wrote the record.
-    pub(super) master: Option<String>,
+    pub master: Option<String>,
     /// The end of the last finished poll, by any master.
-    pub(super) finished_unix_ms: Option<u64>,
+    pub finished_unix_ms: Option<u64>,
     /// The start of a poll that has run longer than `limit`.
-    pub(super) overdue_since_unix_ms: Option<u64>,
-    pub(super) limit: Option<Duration>,
+    pub overdue_since_unix_ms: Option<u64>,
+    /// How long a poll may run.
+    pub limit: Option<Duration>,
     /// The revision that wrote the record.
-    pub(super) revision: u64,
+    pub revision: u64,
 }
 
 impl Layout {
     /// As text and JSON spell it.
-    pub(super) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Shared => "shared",
             Self::Separate => "separate",
@@ -70,7 +86,7 @@ impl Layout {
 }
 
 impl Status {
-    pub(super) fn parse(stored: &[u8]) -> Self {
+    pub(crate) fn parse(stored: &[u8]) -> Self {
         let record: Value = serde_json::from_slice(stored).unwrap_or_default();
         Self {
             layout: match record["layout"].as_str() {
@@ -97,14 +113,14 @@ impl Takeover {
 
 impl Poll {
     /// `None` if the value is not a JSON object.
-    pub(super) fn parse(stored: &StateItem) -> Option<Self> {
-        let record = serde_json::from_slice(&stored.bytes).ok().filter(Value::is_object)?;
+    pub fn parse(stored: &[u8], revision: u64) -> Option<Self> {
+        let record = serde_json::from_slice(stored).ok().filter(Value::is_object)?;
         Some(Self {
             master: name(&record["master"]),
             finished_unix_ms: seconds(&record["finished_at"]).map(millis),
             overdue_since_unix_ms: seconds(&record["overdue_since"]).map(millis),
             limit: seconds(&record["limit"]),
-            revision: stored.mod_revision,
+            revision,
         })
     }
 }
@@ -121,6 +137,7 @@ fn names(value: &Value) -> Option<Vec<String>> {
     Some(value.as_array()?.iter().filter_map(name).collect())
 }
 
+/// A text beyond the limit for names names nothing, and a lookup of it would be refused.
 fn name(value: &Value) -> Option<String> {
     value.as_str().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len())).map(str::to_owned)
 }
@@ -136,7 +153,7 @@ mod tests {
     use serde_json::json;
 
     fn poll(stored: &[u8]) -> Option<Poll> {
-        Poll::parse(&StateItem { name: "poll".to_owned(), bytes: stored.to_vec(), mod_revision: 4 })
+        Poll::parse(stored, 4)
     }
 
     #[test]

@@ -1,0 +1,170 @@
+//! What the Buildbot plug-in tells operators: why a master is idle, its layout, schedulers and last take-over,
+//! and the polls of each change source.
+//!
+//! The plug-in stores this as object state. `records` parses it, this file decides what is still true, and `text`
+//! puts it into words. The command and the status page each fetch the records, and show the result.
+//!
+//! Invariants: no stored value is an error; the lists and the overdue poll of a master without a lease are never
+//! shown as current; no verdict and no write depends on these records.
+
+mod records;
+pub mod text;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) use records::Status;
+pub use records::{
+    IDLE_KEY, Layout, MASTER_CLASS, NAMES_MAX, POLL_CLASS, POLL_KEY, Poll, STATUS_KEY, Takeover,
+};
+
+/// A master, and what its plug-in has stored.
+#[derive(Debug)]
+pub struct MasterReport {
+    /// Its name.
+    pub name: String,
+    /// Its live lease.
+    pub lease: Option<u64>,
+    /// How many change sources it has claimed in the cluster.
+    pub claims: u32,
+    /// Why it owns nothing.
+    pub idle: Option<String>,
+    status: Option<Status>,
+}
+
+/// A change source of either layout.
+#[derive(Debug)]
+pub struct SourceReport {
+    /// Its name in Buildbot.
+    pub name: String,
+    /// The master that runs it now.
+    pub master: Option<String>,
+    /// Whether it is claimed in the masters' shared database instead of the cluster.
+    pub is_shared: bool,
+    /// Its `overdue_since_unix_ms` is set only while the poll may still run.
+    pub poll: Option<Poll>,
+}
+
+/// Polls by the names of their change sources.
+pub type Polls = BTreeMap<String, Poll>;
+/// The change sources that the cluster has a record of, each with the name of its owner.
+pub type Recorded<'a> = BTreeMap<&'a str, Option<&'a str>>;
+
+impl MasterReport {
+    /// A master that has stored nothing.
+    pub const fn new(name: String, lease: Option<u64>, claims: u32) -> Self {
+        Self { name, lease, claims, idle: None, status: None }
+    }
+
+    /// Adds the values of [`IDLE_KEY`] and [`STATUS_KEY`].
+    pub fn with_records(self, idle: Option<&[u8]>, status: Option<&[u8]>) -> Self {
+        let idle = idle.filter(|_| self.claims == 0).map(records::reason);
+        Self { idle, status: status.map(Status::parse), ..self }
+    }
+
+    /// Whether it has stored its layout, which older plug-ins do not.
+    pub const fn has_status(&self) -> bool {
+        self.status.is_some()
+    }
+
+    /// Where it keeps its claims.
+    pub fn layout(&self) -> Option<Layout> {
+        self.status.as_ref().map(|status| status.layout)
+    }
+
+    /// Its last take-over.
+    pub fn takeover(&self) -> Option<&Takeover> {
+        self.status.as_ref()?.takeover.as_ref()
+    }
+
+    /// The schedulers that are active there now, if that is known.
+    pub fn schedulers(&self) -> Option<&[String]> {
+        self.lease.and(self.status.as_ref())?.schedulers.as_deref()
+    }
+
+    /// The change sources of the shared layout that are active there now, if that is known.
+    pub fn change_sources(&self) -> Option<&[String]> {
+        self.lease.and(self.last_change_sources())
+    }
+
+    /// The change sources that it listed last, even if its lease has ended since.
+    fn last_change_sources(&self) -> Option<&[String]> {
+        self.status.as_ref()?.change_sources.as_deref()
+    }
+}
+
+impl SourceReport {
+    /// Whether the plug-in has stored the state of its polls.
+    pub const fn has_poll(&self) -> bool {
+        self.poll.is_some()
+    }
+
+    /// The end of its last finished poll.
+    pub fn finished_unix_ms(&self) -> Option<u64> {
+        self.poll.as_ref()?.finished_unix_ms
+    }
+
+    /// The start of a poll that holds it up.
+    pub fn overdue_since_unix_ms(&self) -> Option<u64> {
+        self.poll.as_ref()?.overdue_since_unix_ms
+    }
+}
+
+/// The change sources that the cluster has a record of, or that a master has listed.
+pub fn source_names(masters: &[MasterReport], recorded: &Recorded<'_>) -> BTreeSet<String> {
+    let listed = masters.iter().filter_map(MasterReport::last_change_sources).flatten();
+    recorded.keys().map(|name| (*name).to_owned()).chain(listed.cloned()).collect()
+}
+
+/// One report for each change source, in order of their names.
+pub fn sources(
+    masters: &[MasterReport],
+    recorded: &Recorded<'_>,
+    mut polls: Polls,
+) -> Vec<SourceReport> {
+    let mut names = source_names(masters, recorded);
+    names.extend(polls.keys().cloned());
+    let by_name: BTreeMap<&str, &MasterReport> =
+        masters.iter().map(|report| (report.name.as_str(), report)).collect();
+    let mut listed_by: BTreeMap<&str, &str> = BTreeMap::new();
+    for report in masters {
+        for source in report.change_sources().unwrap_or_default() {
+            listed_by.insert(source, &report.name);
+        }
+    }
+    let describe = |name: String| {
+        let mut poll = polls.remove(&name);
+        let writer = poll.as_ref().and_then(|poll| by_name.get(poll.master.as_deref()?).copied());
+        let record = recorded.get(name.as_str());
+        let claimant = record.copied().flatten();
+        // Two masters list a source for a moment while it moves; the one that polled last counts.
+        let lister = writer
+            .filter(|writer| may_run(writer, &name))
+            .map(|writer| writer.name.as_str())
+            .or_else(|| listed_by.get(name.as_str()).copied());
+        let master = claimant.or(lister);
+        if let Some(poll) = &mut poll {
+            let is_running = writer.is_some_and(|writer| still_polls(writer, poll, master));
+            poll.overdue_since_unix_ms = poll.overdue_since_unix_ms.filter(|_| is_running);
+        }
+        let is_shared = claimant.is_none() && (lister.is_some() || record.is_none());
+        SourceReport { master: master.map(str::to_owned), name, is_shared, poll }
+    };
+    names.into_iter().map(describe).collect()
+}
+
+/// Whether a master lists a change source as active, or its list was cut and cannot tell.
+fn may_run(master: &MasterReport, source: &str) -> bool {
+    let names = master.change_sources().unwrap_or_default();
+    names.len() >= NAMES_MAX || names.iter().any(|name| name == source)
+}
+
+/// Whether the poll that `writer` has reported can still be what holds its change source up.
+fn still_polls(writer: &MasterReport, poll: &Poll, owner: Option<&str>) -> bool {
+    let Some(lease) = writer.lease else { return false };
+    match owner {
+        Some(owner) => owner == writer.name,
+        // A master may give up a source whose poll hangs, and find no heir. But a record from before its lease (whose
+        // id is a revision) was left by an earlier process, for a source that may no longer be configured.
+        None => poll.revision > lease,
+    }
+}

@@ -1,0 +1,130 @@
+//! Durations, sizes and counts for people. The command and the status page spell them alike.
+
+use std::time::Duration;
+
+/// A node id as people read it.
+pub fn node_name(id: u64) -> String {
+    format!("n{id}")
+}
+
+/// A duration for people, to about two digits.
+pub fn human(duration: Duration) -> String {
+    let ms = duration.as_millis();
+    match ms {
+        0..9_950 => {
+            let tenths = (ms + 50) / 100;
+            format!("{}.{} s", tenths / 10, tenths % 10)
+        }
+        9_950..120_000 => format!("{} s", (ms + 500) / 1_000),
+        120_000..7_200_000 => format!("{} min", ms / 60_000),
+        _ => format!("{} h", ms / 3_600_000),
+    }
+}
+
+/// "12 s ago", for two wall-clock times since 1970. A time in the future was a moment ago.
+pub fn ago(unix_ms: u64, now: Duration) -> String {
+    format!("{} ago", human(now.saturating_sub(Duration::from_millis(unix_ms))))
+}
+
+/// A round trip or a sync, which may take less than a millisecond: `0.3 ms`, `160 ms`.
+pub fn fine(duration: Duration) -> String {
+    match fine_millis(duration) {
+        ms if ms < 9.95 => format!("{ms:.1} ms"),
+        ms => format!("{ms:.0} ms"),
+    }
+}
+
+/// The same for JSON, to the microsecond.
+pub fn fine_millis(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1000.0
+}
+
+/// Milliseconds of a measured duration, as JSON shows them.
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A number of bytes: `512 B`, `1.50 MiB`.
+pub fn size(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    match bytes.checked_ilog(1024).unwrap_or(0) {
+        0 => format!("{bytes} B"),
+        power => {
+            format!("{:.2} {}", bytes as f64 / 1024_u64.pow(power) as f64, UNITS[power as usize])
+        }
+    }
+}
+
+/// What a member is: `leader`, `follower` or `learner`.
+pub const fn role(is_leader: bool, is_voter: bool) -> &'static str {
+    match (is_leader, is_voter) {
+        (true, _) => "leader",
+        (false, true) => "follower",
+        (false, false) => "learner",
+    }
+}
+
+/// "One node can fail." or, with `more` = " more", "One more node can fail."
+pub fn can_fail(count: usize, more: &str) -> String {
+    let number = match count {
+        0 => return "No spare: one failure can stop writes.".to_owned(),
+        1 => "One".to_owned(),
+        2 => "Two".to_owned(),
+        3 => "Three".to_owned(),
+        4 => "Four".to_owned(),
+        _ => count.to_string(),
+    };
+    let nodes = if count > 1 { "nodes" } else { "node" };
+    format!("{number}{more} {nodes} can fail.")
+}
+
+/// A count and what is counted: "1 node", "3 nodes".
+pub fn counted(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
+/// "n2", "n2 or n3", "n2, n3 or n4".
+pub fn listed(names: &[String], last: &str) -> String {
+    match names {
+        [] => String::new(),
+        [one] => one.clone(),
+        [first @ .., end] => format!("{} {last} {end}", first.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Words for numbers.
+    use super::*;
+
+    #[test]
+    fn durations_read_well() {
+        let read = |ms| human(Duration::from_millis(ms));
+        assert_eq!(read(0), "0.0 s");
+        assert_eq!(read(1_340), "1.3 s");
+        assert_eq!(read(6_800), "6.8 s");
+        assert_eq!(read(9_949), "9.9 s");
+        assert_eq!(read(9_950), "10 s");
+        assert_eq!(read(31_499), "31 s");
+        assert_eq!(read(720_000), "12 min");
+        assert_eq!(read(10_800_000), "3 h");
+    }
+
+    #[test]
+    fn sizes_have_binary_units() {
+        let sizes = [1023, 1024, 3 << 19, 2 << 30, u64::MAX].map(size);
+        assert_eq!(sizes, ["1023 B", "1.00 KiB", "1.50 MiB", "2.00 GiB", "16.00 EiB"]);
+    }
+
+    #[test]
+    fn sentences() {
+        assert_eq!(can_fail(0, ""), "No spare: one failure can stop writes.");
+        assert_eq!(can_fail(1, ""), "One node can fail.");
+        assert_eq!(can_fail(1, " more"), "One more node can fail.");
+        assert_eq!(can_fail(2, " more"), "Two more nodes can fail.");
+        let names = |n: usize| (1..=n).map(|i| format!("n{i}")).collect::<Vec<_>>();
+        assert_eq!(listed(&names(1), "or"), "n1");
+        assert_eq!(listed(&names(3), "or"), "n1, n2 or n3");
+        assert_eq!(counted(1, "node"), "1 node");
+    }
+}
