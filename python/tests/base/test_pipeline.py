@@ -29,7 +29,12 @@ def held(hidden_cluster, namespace, monkeypatch):
     with hidden_cluster.client(namespace=namespace) as client:
         object_id = client.state.get_object_id("a", "A")
         client.state.set(object_id, "key", b"1")
-        link = next(e.link for e in client.engine.runtime.pool.in_order() if e.link)
+        pool = client.engine.runtime.pool
+        endpoint = next(e for e in pool.in_order() if e.link)
+        link = endpoint.link
+        # The order changes by itself, for instance when the time ends for which a node is avoided.
+        monkeypatch.setattr(pool, "best", lambda: endpoint)
+        monkeypatch.setattr(pool, "in_order", lambda: [endpoint])
         proxy = hidden_cluster.proxies[hidden_cluster.endpoints.index(link.authority)]
         proxy.up = Flow.HOLD
         request = GetStateRequest(namespace=namespace, object_id=object_id, name="key")
