@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::process::{Child, Command, ExitStatus};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -113,10 +113,18 @@ impl Machine {
         let mut all = vec!["serve", "--data-dir", data_dir.to_str().context("a path of ours")?];
         all.extend(["--client-addr", &endpoint]);
         all.extend(args);
+        self.start(all.into_iter().map(str::to_owned).collect())
+    }
+
+    /// Starts its node with exactly these arguments. Waits for nothing.
+    ///
+    /// # Errors
+    /// As [`Machine::serve`].
+    pub fn start(&self, args: Vec<String>) -> anyhow::Result<()> {
         let mut node = lock(&self.node);
         // The process alone crosses to the thread that starts it; the lock stays.
         let node: &mut NodeProcess = &mut node;
-        node.set_args(all.into_iter().map(str::to_owned).collect());
+        node.set_args(args);
         self.namespace.run(|| node.start())?;
         leftovers::note(&self.site, node.pid().context("it was started")?)
     }
@@ -172,6 +180,16 @@ impl Machine {
         let endpoint = self.endpoint();
         let env = [("HOLDFAST_ENDPOINTS", endpoint.as_str()), crate::PATIENCE];
         self.namespace.run(|| serve_until_end(args, &env, HANG))
+    }
+
+    /// Starts any command on its network.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn spawn(&self, command: &mut Command) -> anyhow::Result<Child> {
+        let child = self.namespace.run(|| Ok(command.spawn()?))?;
+        leftovers::note(&self.site, child.id())?;
+        Ok(child)
     }
 
     /// Pulls the cable out.

@@ -1,0 +1,109 @@
+//! The steps of docs/containers.md, in containers.
+
+use anyhow::{Context as _, ensure};
+use holdfast_cluster_tests::machines::{self, Site, address};
+use holdfast_cluster_tests::{is_full, scale};
+
+use super::engine::Engine;
+use super::files::{Container, block, compose, kubernetes};
+
+/// Reads with the credential that the page has made for a client.
+const GET: &str = "inside holdfast state get demo greeting --credential - <ci.credential";
+
+// A6
+#[test]
+fn the_manual_takes_a_cluster_from_init_to_a_lost_volume() -> anyhow::Result<()> {
+    for containers in scale(vec![kubernetes()?, compose()?], vec![kubernetes()?]) {
+        machines::test(scale(5, 3), async |site| {
+            let mut engine = Engine::new(site, containers)?;
+            engine.publish(engine.all())?;
+            for node in engine.all() {
+                engine.start(node).await?;
+            }
+            engine.succeed(0, block("Creating the cluster")?).await?;
+            engine.succeed(0, block("Clients")?).await?;
+            engine.succeed(0, "admin state create demo greeting 7").await?;
+            engine.succeed(0, block("Backups")?).await?;
+
+            lose_a_volume(&engine).await?;
+            ensure!(engine.succeed(2, GET).await? == "7\n");
+            if is_full() {
+                restart_at_new_addresses(site, &engine).await?;
+                restore(&engine).await?;
+                grow(&mut engine).await?;
+                ensure!(engine.succeed(4, GET).await? == "7\n");
+                engine.succeed(0, block("A leaked seed")?).await?;
+                ensure!(engine.succeed(0, "find trust -prune -perm /077").await?.is_empty());
+                lose_a_volume(&engine).await?;
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+async fn lose_a_volume(engine: &Engine<'_>) -> anyhow::Result<()> {
+    let id = engine.one_cluster().await?;
+    let members = engine.succeed(0, "admin members").await?;
+    let row = members.lines().find(|row| row.contains(&engine.containers[2].name));
+    let old = row.and_then(|row| row.split_whitespace().next()).context(members.clone())?;
+    engine.wipe(2)?;
+    engine.publish(engine.all())?;
+    engine.start(2).await?;
+    engine.waits(2, &format!("members replace {old}")).await?;
+    engine.succeed(0, &block("A lost volume")?.replace("n3", old)).await?;
+    ensure!(engine.one_cluster().await? == id);
+    Ok(())
+}
+
+/// A rolling update: each new pod has a new address, and the next one stops once it is ready.
+async fn restart_at_new_addresses(site: &Site, engine: &Engine<'_>) -> anyhow::Result<()> {
+    engine.succeed(0, block("Upgrading")?).await?;
+    for node in engine.all().rev() {
+        let machine = engine.machine(node);
+        ensure!(machine.stop().await?.success());
+        engine.succeed((node + 1) % 3, "admin state set demo other 1").await?;
+        site.readdress(machine.number(), address(machine.number() + 100))?;
+        engine.start(node).await?;
+        engine.publish(engine.all())?;
+        engine.is_ready(node).await?;
+    }
+    engine.one_cluster().await.map(drop)
+}
+
+/// All volumes are lost, and the backup goes into one of the new ones.
+async fn restore(engine: &Engine<'_>) -> anyhow::Result<()> {
+    engine.all().try_for_each(|node| engine.wipe(node))?;
+    engine.publish(engine.all())?;
+    engine.succeed(0, "inside holdfast restore - --data-dir /data <holdfast.backup").await?;
+    for node in engine.all() {
+        engine.start(node).await?;
+    }
+    engine.one_cluster().await.map(drop)
+}
+
+/// Two more nodes get a longer list, while the others still run with the old one.
+async fn grow(engine: &mut Engine<'_>) -> anyhow::Result<()> {
+    let last = engine.containers[2].clone();
+    let (stem, number) = last.host_name.rsplit_once('-').context("no number")?;
+    let number: usize = number.parse()?;
+    let host_names = [1, 2].map(|more| format!("{stem}-{}", number + more));
+    let names = host_names.clone().map(|host| last.name.replacen(&last.host_name, &host, 1));
+    let mut command = last.command.clone();
+    let list = command.iter_mut().find(|word| word.starts_with("--join=")).context("no list")?;
+    *list += &format!(",{}:7480,{}:7480", names[0], names[1]);
+    let admit = block("More or fewer nodes")?;
+    let admit = admit.replace("holdfast-5", &names[1]).replacen("holdfast-4", &names[0], 1);
+    for (name, host_name) in names.into_iter().zip(host_names) {
+        let command = command.clone();
+        engine.containers.push(Container { name, host_name, command, ..last.clone() });
+        engine.wipe(engine.containers.len() - 1)?;
+    }
+    engine.publish(engine.all())?;
+    for node in 3..5 {
+        engine.start(node).await?;
+        engine.waits(node, "members admit").await?;
+    }
+    engine.succeed(0, &admit).await?;
+    engine.one_cluster().await.map(drop)
+}

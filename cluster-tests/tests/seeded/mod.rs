@@ -1,0 +1,6 @@
+//! The compose file and the StatefulSet in docs/deploy make one cluster after `init`, and never a second one.
+
+mod engine;
+mod files;
+mod founding;
+mod manual;
