@@ -1,11 +1,13 @@
-//! Credentials and invitations at their limits, and owners that go with what they own. // A2 A5 G9
+//! Credentials, invitations and the seed at their limits, and owners that go with what they own. // A2 A5 A6 G9
 
-use holdfast_machine::limits::CREDENTIALS_MAX;
+use std::ops::Range;
+
+use holdfast_machine::limits::{CREDENTIALS_MAX, SEED_NAMES_MAX};
 use holdfast_machine::owners::Owned;
 use holdfast_machine::trust::{self, Authority, Command as Trust, Credential, Denial, Role};
 use holdfast_machine::{
-    Admission, Command, Entry, LogPosition, Origin, Payload, Reply, Request, Succession, objects,
-    sessions,
+    Admission, Command, Entry, LogPosition, Origin, Payload, Reply, Request, State, Succession,
+    objects, sessions,
 };
 
 use crate::support::{Cluster, NAMESPACE};
@@ -91,6 +93,46 @@ fn an_invitation_admits_one_key_until_its_deadline() {
     assert_eq!(run(cluster, redeem("a")), Err(Denial::Revoked));
     assert_eq!(run(cluster, invite(CREDENTIALS_MAX)), Ok(()));
     assert_eq!(run(cluster, redeem("a")), Err(Denial::UnknownInvitation));
+}
+
+fn seed(hash: Option<trust::SecretHash>, admit: Range<usize>, revoke: Range<usize>) -> Trust {
+    let [admit, revoke] = [admit, revoke].map(|nths| nths.map(|nth| format!("n{nth}:1")).collect());
+    Trust::Seed { hash, admit, revoke }
+}
+
+#[test]
+fn a_seed_has_a_limit_of_names_and_ends_with_its_ca() {
+    let (cluster, max) = (&mut secured(), SEED_NAMES_MAX);
+    let stored = |cluster: &Cluster| {
+        let seed = trust::seed(&cluster.state).unwrap();
+        (seed.hash, seed.names.len())
+    };
+    assert_eq!(run(cluster, seed(Some(hash(1)), 0..max, 0..0)), Ok(()));
+    assert_eq!(run(cluster, seed(Some(hash(2)), 0..max + 1, 0..0)), Err(Denial::TooManyNames(65)));
+    assert_eq!(run(cluster, seed(None, max..max + 1, 0..2)), Ok(()));
+    assert_eq!(stored(cluster), (Some(hash(1)), max - 1));
+
+    let hashes = [("admin".to_owned(), hash(3))].into();
+    let renew = Trust::Renew { authority: authority(1), hashes };
+    assert_eq!(run(cluster, renew.clone()), Ok(()));
+    assert_eq!(stored(cluster), (None, max - 1));
+    assert_eq!(run(cluster, seed(Some(hash(2)), 0..0, 0..0)), Ok(()));
+    assert_eq!(run(cluster, renew), Ok(()));
+    assert_eq!(stored(cluster), (Some(hash(2)), max - 1));
+}
+
+#[test]
+fn a_seeded_state_counts_from_its_floor_and_a_successor_keeps_the_seed() {
+    let succession = |floor| Succession { floor, random: 0, wall_ms: 0, members: b"" };
+    let seeded = |names| {
+        let secure = Trust::Secure { authority: authority(1), admin: hash(0) };
+        State::seeded(succession(100), [secure, seed(Some(hash(1)), 0..names, 0..0)]).unwrap()
+    };
+    assert_eq!(seeded(SEED_NAMES_MAX + 1), None);
+    let state = seeded(3).unwrap();
+    assert_eq!((state.header().revision, state.audit()), (100, Ok(Vec::new())));
+    let later = state.clone().into_successor(succession(200)).unwrap();
+    assert_eq!(trust::seed(&later), trust::seed(&state));
 }
 
 #[test]

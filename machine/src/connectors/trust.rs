@@ -1,17 +1,18 @@
-//! Who may use a secured cluster: its CA, the credentials of clients, and the invitations of nodes.
+//! Who may use a secured cluster: its CA, the credentials of clients, and the invitations and seed of nodes.
 //!
 //! # Invariants
 //!
 //! - Tokens and the secrets of invitations are stored as hashes. The first 8 bytes of a hash are the row's id.
 //! - A state that has a CA always has one, and at least one admin.
 //! - An invitation admits one key. It expires by the cluster clock.
+//! - A seed ends with its CA. Its names stay, for the next one.
 //! - Repeating a command changes nothing, so none needs a session. None raises the revision.
 //!
 //! # What it leaves out
 //!
 //! Cryptography, and what each role may call: both are the node's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ use crate::ground::fault::{Fault, Stop};
 use crate::ground::level;
 use crate::ground::limits::{
     AUTHORITY_BYTES_MAX, CREDENTIAL_NAME_BYTES_MAX, CREDENTIAL_NAMESPACE_BYTES_MAX,
-    CREDENTIAL_NAMESPACES_MAX, CREDENTIALS_MAX, INVITATION_TTL_MS_MAX,
+    CREDENTIAL_NAMESPACES_MAX, CREDENTIALS_MAX, INVITATION_TTL_MS_MAX, SEED_NAMES_MAX,
 };
 use crate::ground::operation::{Context, Operation};
 use crate::ground::owners::{self, Owned};
@@ -31,6 +32,8 @@ use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 const AUTHORITY: Table<u8, Authority> = Table::new(0x80, "authority");
 const CREDENTIALS: Table<u64, Credential> = Table::new(0x81, "credential");
 const INVITATIONS: Table<u64, Invitation> = Table::new(0x82, "invitation");
+/// One row, under the key 0.
+const SEED: Table<u8, Seed> = Table::new(0x83, "seed");
 
 /// The name of the first credential.
 pub const FIRST_ADMIN: &str = "admin";
@@ -88,13 +91,22 @@ pub struct Invitation {
     pub is_revoked: bool,
 }
 
+/// The right of the nodes that share a seed file to join.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seed {
+    /// Of its secret; `None` after a renewal.
+    pub hash: Option<SecretHash>,
+    /// The client endpoints under which they may join. The leader takes out that of a member before it removes it.
+    pub names: BTreeSet<String>,
+}
+
 /// A write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of the rows")]
 pub enum Command {
     /// Stores the first CA, and the credential [`FIRST_ADMIN`].
     Secure { authority: Authority, admin: SecretHash },
-    /// Replaces the CA and the hash of each credential, by name, and revokes all invitations.
+    /// Replaces the CA and the hash of each credential, by name, revokes all invitations, and ends the seed.
     Renew { authority: Authority, hashes: BTreeMap<String, SecretHash> },
     /// Adds a credential.
     Add(Credential),
@@ -108,6 +120,8 @@ pub enum Command {
     Revoke { id: u64 },
     /// Revokes the invitations that this key has used.
     Dismiss { key: String },
+    /// Replaces the secret of the seed if there is a `hash`, adds names, and takes names out.
+    Seed { hash: Option<SecretHash>, admit: BTreeSet<String>, revoke: BTreeSet<String> },
 }
 
 /// What a write did. After an error nothing has changed.
@@ -151,6 +165,8 @@ pub enum Denial {
     Expired,
     #[error("the join line was revoked")]
     Revoked,
+    #[error("the seed would admit {0} names; the limit is {SEED_NAMES_MAX}")]
+    TooManyNames(u64),
 }
 
 impl std::fmt::Debug for Authority {
@@ -172,6 +188,11 @@ impl Value for Credential {
 impl Value for Invitation {
     const VERSION: u8 = 1;
     type At<'a> = Invitation;
+}
+
+impl Value for Seed {
+    const VERSION: u8 = 1;
+    type At<'a> = Seed;
 }
 
 impl Invitation {
@@ -205,11 +226,14 @@ impl Operation for Command {
             | Command::Redeem { key: name, .. }
             | Command::Dismiss { key: name } => check_name(Field::Name, name),
             Command::Revoke { .. } => Ok(()),
+            Command::Seed { admit, revoke, .. } => {
+                admit.iter().chain(revoke).try_for_each(|name| check_name(Field::Name, name))
+            }
         }
     }
 
     fn level(&self) -> u32 {
-        level::TRUST
+        if matches!(self, Command::Seed { .. }) { level::SEEDS } else { level::TRUST }
     }
 
     fn needs_session(&self) -> bool {
@@ -246,6 +270,7 @@ impl Operation for Command {
             Command::Dismiss { key } => {
                 revoke(txn, |row| row.used_by.as_ref() == Some(key)).map(Ok)?
             }
+            Command::Seed { hash, admit, revoke } => change_seed(txn, *hash, admit, revoke)?,
         })
     }
 }
@@ -272,7 +297,12 @@ pub fn credential_by_id(state: &State, id: u64) -> Result<Option<Credential>, Fa
 
 /// Whether the credential with this id still exists.
 pub fn has_credential(state: &State, id: u64) -> bool {
-    CREDENTIALS.contains(state.view(), id)
+    exists(state.view(), id)
+}
+
+/// As [`has_credential`], within a step.
+pub(crate) fn exists(view: View<'_>, id: u64) -> bool {
+    CREDENTIALS.contains(view, id)
 }
 
 /// All credentials, in order of their ids.
@@ -288,6 +318,11 @@ pub fn invitation(state: &State, hash: &SecretHash) -> Result<Option<Invitation>
 /// All invitations, in order of their ids.
 pub fn invitations(state: &State) -> Result<Vec<Invitation>, Fault> {
     all(&INVITATIONS, state.view())
+}
+
+/// The seed; one without a secret and names if the cluster never had one.
+pub fn seed(state: &State) -> Result<Seed, Fault> {
+    Ok(SEED.get(state.view(), 0u8)?.unwrap_or_default())
 }
 
 /// When the last invitation expires; `None` if all have.
@@ -337,8 +372,28 @@ fn renew(
         CREDENTIALS.delete(txn, id_of(&row.hash));
     }
     new.iter().try_for_each(|(id, row)| CREDENTIALS.put(txn, *id, row))?;
+    // A late copy of this command must not end the seed that was made for the new CA.
+    if AUTHORITY.get(txn.view(), 0u8)?.as_ref() != Some(authority)
+        && let Some(seed) = SEED.get(txn.view(), 0u8)?
+    {
+        SEED.put(txn, 0u8, &Seed { hash: None, ..seed })?;
+    }
     AUTHORITY.put(txn, 0u8, authority)?;
     revoke(txn, |_| true).map(Ok)
+}
+
+fn change_seed(
+    txn: &mut Txn<'_>,
+    hash: Option<SecretHash>,
+    admit: &BTreeSet<String>,
+    revoke: &BTreeSet<String>,
+) -> Result<Reply, Fault> {
+    let old = SEED.get(txn.view(), 0u8)?.unwrap_or_default();
+    let names = &(&old.names | admit) - revoke;
+    if names.len() > SEED_NAMES_MAX {
+        return Ok(Err(Denial::TooManyNames(names.len() as u64)));
+    }
+    SEED.put(txn, 0u8, &Seed { hash: hash.or(old.hash), names }).map(Ok)
 }
 
 fn add(txn: &mut Txn<'_>, new: &Credential) -> Result<Reply, Fault> {
@@ -418,6 +473,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
         .describe(key, value)
         .or_else(|| CREDENTIALS.describe(key, value))
         .or_else(|| INVITATIONS.describe(key, value))
+        .or_else(|| SEED.describe(key, value))
         .or_else(|| owners::describe(key, value))
 }
 

@@ -13,7 +13,7 @@
 //! | 1 | all that commit ea948bb has |
 //! | 2 | session ids that no other cluster has ([`sessions`](crate::sessions)), and [`Edit`](crate::Edit) |
 //! | 3 | [`locks`](crate::locks), [`trust`](crate::trust), and the time of the last [backup](crate::backups) |
-//! | 4 | capacities and weights of locks, and who holds or awaits them ([`Ask`](crate::locks::Command::Ask)) |
+//! | 4 | capacities and weights of locks, and who holds or awaits them ([`Ask`](crate::locks::Command::Ask)); the [`Seed`](crate::trust::Seed); [`keyed`](crate::keyed) writes |
 //!
 //! # Invariants
 //!
@@ -43,6 +43,10 @@ pub const BACKUPS: u32 = 3;
 pub const TRUST: u32 = 3;
 /// The level from which on locks have capacities, and record who holds or awaits them.
 pub const WEIGHTS: u32 = 4;
+/// The level from which on there are [`keyed`](crate::keyed) writes.
+pub const KEYS: u32 = 4;
+/// The level from which on a cluster can have a seed.
+pub const SEEDS: u32 = 4;
 /// The highest level that this build can read and apply.
 pub const KNOWN: u32 = 4;
 

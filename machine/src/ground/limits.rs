@@ -157,5 +157,7 @@ pub const CREDENTIAL_NAMESPACES_MAX: usize = 64;
 pub const CREDENTIAL_NAMESPACE_BYTES_MAX: usize = 2048;
 /// Longest life of an invitation, in milliseconds.
 pub const INVITATION_TTL_MS_MAX: u64 = 3_600_000;
+/// Most names that a seed admits: far more than a cluster has nodes.
+pub const SEED_NAMES_MAX: usize = 64;
 /// Largest CA with its key, in bytes; one of ours has about 700.
 pub const AUTHORITY_BYTES_MAX: u64 = 8192;

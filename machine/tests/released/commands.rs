@@ -26,6 +26,7 @@ pub(crate) fn all() -> Frozen {
         // Since feature level 3.
         vec![(Command::Backups(holdfast_machine::backups::Command::Note), "0b00")],
         trust(),
+        super::keyed::commands(),
     ]
     .concat()
 }
@@ -276,6 +277,8 @@ fn trust() -> Frozen {
         ),
         (C::Revoke { id: 9 }, "0c0609"),
         (C::Dismiss { key: ns() }, "0c07016e"),
+        // Since feature level 4.
+        (C::Seed { hash: None, admit: [ns()].into(), revoke: [].into() }, "0c080001016e00"),
     ];
     all.into_iter().map(|(command, bytes)| (Command::Trust(command), bytes)).collect()
 }
