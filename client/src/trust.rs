@@ -1,4 +1,4 @@
-//! Credentials, invitations and the CA of a secured cluster.
+//! Credentials, invitations, the seed and the CA of a secured cluster.
 
 use std::time::Duration;
 
@@ -125,6 +125,39 @@ impl Trust {
         let (authority, token_hashes) = (Some(authority), hashes.collect());
         self.client.administer(proto::RenewTrustRequest { authority, token_hashes }).await.map(drop)
     }
+
+    /// Asks one node, once, to found the cluster of its seed. Changes nothing if a cluster exists.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] while this or another listed node does not answer; refused as `INIT_REFUSED`. The
+    /// call is safe to repeat after any error.
+    pub async fn init(&self, endpoint: &str) -> Result<proto::InitResponse, Error> {
+        self.client.ask(endpoint, proto::InitRequest::default()).await
+    }
+
+    /// The names that the cluster's seed admits. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read; refused as `UNIMPLEMENTED` by a release without seeds.
+    pub async fn seed(&self) -> Result<proto::GetSeedResponse, Error> {
+        self.client.read(proto::GetSeedRequest {}).await
+    }
+
+    /// Replaces the secret of the seed if one is given, admits names, and takes names out.
+    ///
+    /// # Errors
+    /// As for any write; refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.
+    pub async fn change_seed(
+        &self,
+        secret: Option<&Token>,
+        admit: &[String],
+        revoke: &[String],
+    ) -> Result<(), Error> {
+        let secret_hash = secret.map(|secret| secret.hash().to_vec()).unwrap_or_default();
+        let request =
+            proto::ChangeSeedRequest { secret_hash, admit: admit.into(), revoke: revoke.into() };
+        self.client.administer(request).await.map(drop)
+    }
 }
 
 numbered! {
@@ -148,4 +181,10 @@ numbered! {
     SecureResponse {}
     RenewTrustRequest {}
     RenewTrustResponse {}
+    InitRequest {}
+    InitResponse {}
+    GetSeedRequest {}
+    GetSeedResponse {}
+    ChangeSeedRequest {}
+    ChangeSeedResponse {}
 }

@@ -1,4 +1,4 @@
-//! The two texts that give access to a secured cluster: credential files and join lines.
+//! The texts that give access to a secured cluster: credential files, seed files and join lines.
 //!
 //! Invariant: no error and no `Debug` output of this module contains a secret.
 
@@ -9,12 +9,14 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::rand::{SecureRandom as _, SystemRandom};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 const TOKEN_PREFIX: &str = "hfc1_";
 const LINE_PREFIX: &str = "hfj1_";
 const SCHEMA: &str = "holdfast.credential/v1";
-/// The largest credential file or join line, in bytes. Both are below 1 KiB for three nodes.
+const SEED_SCHEMA: &str = "holdfast.seed/v1";
+/// The largest credential file, seed file or join line, in bytes. Each has about 1 KiB for three nodes.
 pub const TEXT_BYTES_MAX: u64 = 64 << 10;
 
 /// The SHA-256 hash of some bytes.
@@ -115,25 +117,11 @@ impl CredentialFile {
 
     /// Reads and checks a file. The error names it.
     pub fn read(path: &Path) -> io::Result<CredentialFile> {
-        let mut bytes = Vec::new();
-        let read =
-            File::open(path).and_then(|file| file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes));
-        read.and_then(|_| CredentialFile::parse(&bytes)).map_err(|error| {
-            let text = format!("cannot use the credential file {}: {error}", path.display());
-            io::Error::new(error.kind(), redacted(&text))
-        })
+        read(path, "credential", CredentialFile::parse)
     }
 
     fn parse(bytes: &[u8]) -> io::Result<CredentialFile> {
-        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
-        if bytes.len() as u64 > TEXT_BYTES_MAX {
-            return Err(invalid(format!("it is larger than {TEXT_BYTES_MAX} bytes (the limit)")));
-        }
-        let text = crate::text::decode(bytes).map_err(invalid)?;
-        // The parser's own message can quote the file.
-        let file: CredentialFile = serde_json::from_str(text).map_err(|error| {
-            invalid(format!("it is damaged at line {}, or is no credential file", error.line()))
-        })?;
+        let file: CredentialFile = from_json(bytes, "credential")?;
         if file.schema != SCHEMA {
             return Err(invalid(format!("its schema is not {SCHEMA}")));
         }
@@ -151,6 +139,99 @@ impl CredentialFile {
         file.persist(&path)?;
         File::open(dir)?.sync_all()
     }
+}
+
+/// Everything that the nodes of a new cluster need to trust each other.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SeedFile {
+    schema: String,
+    /// The cluster's CA, as PEM.
+    pub ca: String,
+    /// The CA's private key, as PKCS #8.
+    #[serde(with = "in_hex")]
+    pub ca_key: Vec<u8>,
+    /// Admits the listed names. Sent only to a node that has proved the CA.
+    pub secret: Token,
+    /// The hash of the token that may found the cluster, and becomes its first admin.
+    #[serde(with = "in_hex")]
+    pub admin_hash: [u8; 32],
+}
+
+impl SeedFile {
+    /// A seed with a new secret, which no cluster knows yet.
+    pub fn new(authority: &crate::v1::Authority, admin: &Token) -> SeedFile {
+        SeedFile {
+            schema: SEED_SCHEMA.to_owned(),
+            ca: authority.certificate.clone(),
+            ca_key: authority.key.clone(),
+            secret: Token::random(),
+            admin_hash: admin.hash(),
+        }
+    }
+
+    /// Reads and checks a file. The error names it.
+    pub fn read(path: &Path) -> io::Result<SeedFile> {
+        read(path, "seed", SeedFile::parse)
+    }
+
+    fn parse(bytes: &[u8]) -> io::Result<SeedFile> {
+        let file: SeedFile = from_json(bytes, "seed")?;
+        if file.schema != SEED_SCHEMA {
+            return Err(invalid(format!("its schema is not {SEED_SCHEMA}")));
+        }
+        Ok(file)
+    }
+
+    /// The content of the file.
+    pub fn encode(&self) -> String {
+        serde_json::to_string_pretty(self).expect("a seed has only texts") + "\n"
+    }
+}
+
+impl std::fmt::Debug for SeedFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SeedFile").finish_non_exhaustive()
+    }
+}
+
+mod in_hex {
+    use serde::{Deserialize as _, Deserializer, Serializer, de};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&hex::encode(bytes))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>, T: TryFrom<Vec<u8>>>(
+        from: D,
+    ) -> Result<T, D::Error> {
+        let bytes = hex::decode(String::deserialize(from)?).map_err(de::Error::custom)?;
+        bytes.try_into().map_err(|_| de::Error::custom("wrong length"))
+    }
+}
+
+fn read<T>(path: &Path, kind: &str, parse: fn(&[u8]) -> io::Result<T>) -> io::Result<T> {
+    let mut bytes = Vec::new();
+    let read =
+        File::open(path).and_then(|file| file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes));
+    read.and_then(|_| parse(&bytes)).map_err(|error| {
+        let text = format!("cannot use the {kind} file {}: {error}", path.display());
+        io::Error::new(error.kind(), redacted(&text))
+    })
+}
+
+fn from_json<T: DeserializeOwned>(bytes: &[u8], kind: &str) -> io::Result<T> {
+    if bytes.len() as u64 > TEXT_BYTES_MAX {
+        return Err(invalid(format!("it is larger than {TEXT_BYTES_MAX} bytes (the limit)")));
+    }
+    let text = crate::text::decode(bytes).map_err(invalid)?;
+    // The parser's own message can quote the file.
+    serde_json::from_str(text).map_err(|error| {
+        invalid(format!("it is damaged at line {}, or is no {kind} file", error.line()))
+    })
+}
+
+fn invalid(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 /// The invitation of one node.
@@ -241,6 +322,24 @@ mod tests {
         let as_path = CredentialFile::read(Path::new(&token)).unwrap_err();
         let as_content = CredentialFile::parse(format!("{token:?}").as_bytes()).unwrap_err();
         assert!(!format!("{as_path} {as_content} {:?}", line()).contains("0303"));
+    }
+
+    // A4 A6
+    #[test]
+    fn a_seed_is_read_as_editors_leave_it_and_is_never_quoted() {
+        let text = format!(
+            "{{\n  \"schema\": \"holdfast.seed/v1\",\n  \"ca\": \"A\\nB\",\n  \"ca_key\": \"0303\",\n  \
+             \"secret\": \"hfc1_{}\",\n  \"admin_hash\": \"{}\"\n}}\n",
+            "03".repeat(16),
+            "04".repeat(32)
+        );
+        let edited = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let seed = SeedFile::parse(edited.as_bytes()).unwrap();
+        assert_eq!((seed.encode(), format!("{seed:?}")), (text.clone(), "SeedFile { .. }".into()));
+        for (from, to) in [("\"0303", "\"0303x"), ("0404\"", "\""), ("v1", "v2"), ("}", "")] {
+            let error = SeedFile::parse(text.replace(from, to).as_bytes()).unwrap_err();
+            assert!(!error.to_string().contains("0303"), "{error}");
+        }
     }
 
     #[test]

@@ -61,6 +61,11 @@ LIST_STORED_OBJECTS = StreamCall("Objects", "ListStoredObjects", objects_pb2.Lis
 from holdfast._wire import pipeline_pb2
 EXCHANGE = ExchangeCall("Pipeline", "Exchange", pipeline_pb2.ExchangeRequest, pipeline_pb2.ExchangeResponse)
 
+from holdfast._wire import seeds_pb2
+INIT = Call("Seeds", "Init", seeds_pb2.InitRequest, seeds_pb2.InitResponse, by_itself=True)
+GET_SEED = Call("Seeds", "GetSeed", seeds_pb2.GetSeedRequest, seeds_pb2.GetSeedResponse, by_itself=True)
+CHANGE_SEED = Call("Seeds", "ChangeSeed", seeds_pb2.ChangeSeedRequest, seeds_pb2.ChangeSeedResponse, by_itself=True)
+
 from holdfast._wire import state_pb2
 GET_OBJECT_ID = Call("State", "GetObjectId", state_pb2.GetObjectIdRequest, state_pb2.GetObjectIdResponse)
 GET_STATE = Call("State", "GetState", state_pb2.GetStateRequest, state_pb2.GetStateResponse)
