@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_machine::trust::SecretHash;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant as _};
@@ -62,6 +63,9 @@ pub(crate) enum Refused {
     OldRelease(String),
     #[error("the key of the joining node is not invited, or belongs to another data directory")]
     NotInvited,
+    /// The seed does not admit the name of the joining node now.
+    #[error("{0}")]
+    Name(String),
     /// A member that is needed does not answer, or is behind.
     #[error("{0}")]
     Away(String),
@@ -76,6 +80,8 @@ pub(crate) struct Joiner {
     pub(crate) node_id: Option<u64>,
     /// The nonce of the joining process.
     pub(crate) member: Member,
+    /// The hash of the secret that it has shown, which may be the seed's.
+    pub(crate) secret: Option<SecretHash>,
 }
 
 impl Node {
@@ -95,7 +101,7 @@ impl Node {
         self.must_lead()?;
         let members = self.peers.roster().members();
         let same = members.iter().find(|(_, m)| m.incarnation == joiner.member.incarnation);
-        self.must_be_invited(&joiner.member, same.map(|(_, member)| member))?;
+        self.must_be_invited(&joiner, same.map(|(_, member)| member))?;
         let node_id = match (joiner.node_id, same) {
             (Some(asked), Some((id, _))) if asked != *id => {
                 return Err(Refused::OtherIncarnation {
@@ -133,8 +139,13 @@ impl Node {
             must_be_free(&members, &member.peer_endpoint)?;
             self.must_be_there(&member, deadline).await?;
         }
+        let renamed =
+            members.get(&node_id).filter(|old| old.client_endpoint != member.client_endpoint);
         let nodes = BTreeMap::from([(node_id, member)]);
         self.change(ChangeMembers::SetNodes(nodes), deadline).await?;
+        if let Some(old) = renamed {
+            self.revoke_name(old, deadline).await?;
+        }
         Ok(node_id)
     }
 
@@ -325,7 +336,7 @@ fn must_be_free(members: &BTreeMap<u64, Member>, endpoint: &str) -> Result<(), R
     }
 }
 
-fn check_endpoint(endpoint: &str) -> Result<(), Refused> {
+pub(crate) fn check_endpoint(endpoint: &str) -> Result<(), Refused> {
     let valid = endpoint.rsplit_once(':').is_some_and(|(host, port)| {
         (1..=HOST_BYTES_MAX).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port > 0)
     });

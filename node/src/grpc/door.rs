@@ -5,7 +5,8 @@
 //! refused, and remembered: who calls a node that belongs to no cluster takes it for somebody.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use holdfast_machine::level;
 use holdfast_proto::peer;
@@ -16,8 +17,13 @@ use tonic::metadata::MetadataMap;
 use crate::node::Node;
 use crate::raft::network::{Peers, keys, number};
 use crate::raft::roster::{Caller, Start};
+use crate::runtime::{self, Instant};
 use crate::security::Security;
 use crate::standing;
+
+/// How long a directory that is to found a cluster listens whether it belongs to one. A leader dials its
+/// members again 100 ms after a refusal, so its connection is there within that and two round trips.
+pub(crate) const LISTEN: Duration = Duration::from_secs(1);
 
 /// What is behind the peer port; clones share it.
 #[derive(Clone)]
@@ -29,8 +35,8 @@ struct Inner {
     newcomer: Mutex<(u64, u64)>,
     peers: OnceLock<Peers>,
     node: OnceLock<Arc<Node>>,
-    /// The first who took this node for a member of its cluster while it was none.
-    mistaken: OnceLock<Caller>,
+    /// The last caller that took this node for a member of its cluster while it was none, and when.
+    mistaken: Mutex<Option<(Caller, Instant)>>,
     somebody_is: Notify,
     /// Whether a connection has arrived.
     was_knocked: AtomicBool,
@@ -47,7 +53,7 @@ impl Door {
 
     /// What a node without a cluster says of itself.
     pub(crate) fn introduce(&self, incarnation: u64, nonce: u64) {
-        *self.newcomer() = (incarnation, nonce);
+        *locked(&self.0.newcomer) = (incarnation, nonce);
     }
 
     /// From now on the node says whose it is, and whom it knows.
@@ -74,11 +80,16 @@ impl Door {
     pub(crate) async fn mistaken(&self) -> Caller {
         loop {
             let notified = self.0.somebody_is.notified();
-            if let Some(caller) = self.0.mistaken.get() {
-                return caller.clone();
+            if let Some((caller, _)) = self.last_mistaken() {
+                return caller;
             }
             notified.await;
         }
+    }
+
+    /// The last such caller, and when it called.
+    pub(super) fn last_mistaken(&self) -> Option<(Caller, Instant)> {
+        locked(&self.0.mistaken).clone()
     }
 
     pub(super) fn peers(&self) -> Option<&Peers> {
@@ -101,7 +112,7 @@ impl Door {
                 ..answer
             };
         }
-        let (incarnation, nonce) = *self.newcomer();
+        let (incarnation, nonce) = *locked(&self.0.newcomer);
         peer::HelloResponse { incarnation, nonce, level: level::KNOWN, ..Default::default() }
     }
 
@@ -110,14 +121,14 @@ impl Door {
         let takes_us_for_a_member =
             !caller.cluster_id.is_empty() && caller.to.is_none_or(|to| to.0 != 0);
         if self.0.peers.get().is_none() && takes_us_for_a_member {
-            let _ = self.0.mistaken.set(caller);
+            *locked(&self.0.mistaken) = Some((caller, runtime::now()));
             self.0.somebody_is.notify_waiters();
         }
     }
+}
 
-    fn newcomer(&self) -> std::sync::MutexGuard<'_, (u64, u64)> {
-        self.0.newcomer.lock().expect("no code panics while it holds this lock")
-    }
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
 }
 
 /// The cluster that a caller belongs to; empty if it does not say.

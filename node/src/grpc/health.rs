@@ -120,6 +120,7 @@ mod tests {
         let known = [
             v1::state_server::SERVICE_NAME,
             v1::trust_server::SERVICE_NAME,
+            v1::seeds_server::SERVICE_NAME,
             v1::locks_server::SERVICE_NAME,
             v1::backups_server::SERVICE_NAME,
             v1::masters_server::SERVICE_NAME,

@@ -1,7 +1,8 @@
 //! `Cluster.Join`: a new node, or a member that reports its address.
 //!
 //! In a secured cluster the node that is called redeems the invitation for the key that the handshake has proved,
-//! and tells the leader that key. The answer's metadata tells the new node whom to trust.
+//! and tells the leader that key. The leader itself checks the secret of a seed. The answer's metadata tells the new
+//! node whom to trust.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Request, Response, Status};
 
 use super::Calls;
-use super::access::caller::{Caller, Who};
+use super::access::caller::{self, Caller, Who};
 use super::cluster::forwarded;
 use super::header::deadline;
 use crate::audit;
@@ -45,6 +46,7 @@ impl Calls {
         }
         let (node, deadline) = (&self.0, deadline(request.metadata()));
         let is_exposed = request.metadata().contains_key(EXPOSED);
+        let secret = caller::secret(request.metadata().as_ref());
         let v1::JoinRequest { node_id, incarnation, client_endpoint, peer_endpoint, learner_only } =
             request.into_inner();
         if incarnation == 0 {
@@ -65,9 +67,11 @@ impl Calls {
             let message = "the cluster has no TLS and no credentials".to_owned();
             return Err(node.rejected(Code::FailedPrecondition, "LOOPBACK_ONLY", message));
         }
-        let joined = node
-            .join(Joiner { node_id: (node_id != 0).then_some(node_id), member }, deadline)
-            .await;
+        if is_new {
+            self.check_name(secret, &member).await?;
+        }
+        let joiner = Joiner { node_id: (node_id != 0).then_some(node_id), member, secret };
+        let joined = node.join(joiner, deadline).await;
         let node_id = joined.map_err(|refused| node.change_refused(&refused))?;
         if is_new && network == Network::Secured {
             audit::act(format_args!("n{node_id} has joined at {address:?}"));
@@ -82,6 +86,25 @@ impl Calls {
             response.metadata_mut().append(MEMBER, value(&format!("{id}={}", member.key))?);
         }
         Ok(response)
+    }
+
+    /// Refuses a node with the seed that claims a listed name, but does not answer under it.
+    async fn check_name(
+        &self,
+        secret: Option<trust::SecretHash>,
+        joiner: &Member,
+    ) -> Result<(), Status> {
+        let (seed, name) =
+            (self.checked(trust::seed(&self.0.applied.state()))?, &joiner.client_endpoint);
+        if secret.is_none() || secret != seed.hash || !seed.names.contains(name) {
+            return Ok(());
+        }
+        let message = match self.0.peers.dialer().key_at(name).await {
+            Ok(key) if key.as_ref() == Some(&joiner.key) => return Ok(()),
+            Ok(_) => format!("the name {name} leads to another node; check --advertise-client"),
+            Err(error) => format!("the leader cannot reach this node as {name}: {error}"),
+        };
+        Err(self.0.rejected(Code::Unavailable, "JOINER_UNREACHABLE", message))
     }
 
     /// The key of the node that a call is about.
@@ -103,8 +126,11 @@ impl Calls {
         hash: trust::SecretHash,
         key: &str,
     ) -> Result<(), Status> {
-        // A line that is known to be spent causes no log entry.
         let state = self.0.applied.state();
+        if self.checked(trust::seed(&state))?.hash == Some(hash) {
+            return Ok(());
+        }
+        // A line that is known to be spent causes no log entry.
         if let Some(invitation) = self.checked(trust::invitation(&state, &hash))? {
             invitation
                 .admits(key, state.header().clock_ms)

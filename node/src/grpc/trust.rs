@@ -251,13 +251,13 @@ impl Calls {
     }
 
     /// Refuses a call that passed only because this node was not secured: its cluster may be by now.
-    fn of_admin<T>(&self, request: Request<T>) -> Result<(MetadataMap, T), Status> {
+    pub(super) fn of_admin<T>(&self, request: Request<T>) -> Result<(MetadataMap, T), Status> {
         Caller::of(&request).ok_or_else(|| self.0.denied(&Denial::NotSecured))?;
         let (metadata, _, request) = request.into_parts();
         Ok((metadata, request))
     }
 
-    fn hash(&self, bytes: &[u8]) -> Result<SecretHash, Status> {
+    pub(super) fn hash(&self, bytes: &[u8]) -> Result<SecretHash, Status> {
         let wrong =
             |_| self.0.bad_request(format!("a hash has {} bytes; SHA-256 has 32", bytes.len()));
         bytes.try_into().map_err(wrong)
@@ -267,7 +267,7 @@ impl Calls {
     fn authority(&self, authority: Option<v1::Authority>) -> Result<Authority, Status> {
         let v1::Authority { certificate, key } = authority.unwrap_or_default();
         let authority = Authority { certificate, key };
-        match certificates::signed(&certificates::new_key(), 0, &authority) {
+        match certificates::signed(&certificates::new_key(), 0, &Default::default(), &authority) {
             Ok(_) => Ok(authority),
             Err(error) => {
                 Err(self.0.bad_request(format!("authority cannot sign a certificate: {error}")))

@@ -16,15 +16,11 @@ use holdfast_machine::{State, Succession, objects, trust};
 use uuid::{Builder, Uuid};
 
 use super::owner::Owner;
-use crate::raft::codec;
-use crate::raft::machine::snapshot_meta;
-use crate::raft::types::{Member, Membership, Vote};
+use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::{Security, certificates};
-use crate::serve::ServeError;
-use crate::store::{
-    Building, DataDir, Identity, LogStore, Network, Place, StateStore, TrustFile, durable,
-};
+use crate::serve::{ServeError, found};
+use crate::store::{Building, DataDir, Identity, LogStore, Network, Place, StateStore, TrustFile};
 
 const NODE_ID: u64 = 1;
 /// A directory with only these names is empty: a file system's own, and those that a refused start leaves.
@@ -118,7 +114,8 @@ impl Target {
             (false, false) => Network::Loopback,
         };
         let key = self.protect(network, origin.key)?;
-        let members = &members(incarnation, key).map_err(failed)?;
+        let member = Member { incarnation, key, promote: true, ..Member::default() };
+        let members = &found::alone(NODE_ID, member).map_err(failed)?;
         let succession = Succession { floor, random: rand::random(), wall_ms, members };
         let state = old.into_successor(succession).map_err(|fault| inconsistent(&fault))?;
         if let Some(broken) = state.audit().map_err(|fault| inconsistent(&fault))?.first() {
@@ -129,7 +126,7 @@ impl Target {
         let mut building = store.build().map_err(failed)?;
         self.take_bodies(&state, &mut building, bodies)?;
         let (log, _) = LogStore::open(dir, 0)?;
-        install(&state, building, &store, &log).map_err(failed)?;
+        found::install(&state, NODE_ID, building, &store, &log).map_err(failed)?;
         let cluster_id = origin.replaces.map_or_else(Uuid::now_v7, |old| id_after(old, wall_ms));
         dir.write_restored(Identity {
             format: 0,
@@ -209,31 +206,6 @@ fn floor(now_ms: u64, origin_ms: u64, revision: u64) -> Result<u64, ServeError> 
         ));
     }
     Ok(floor)
-}
-
-fn members(incarnation: u64, key: String) -> io::Result<bytes::Bytes> {
-    let member = Member { incarnation, key, promote: true, ..Member::default() };
-    let members =
-        Membership::new(vec![BTreeSet::from([NODE_ID])], BTreeMap::from([(NODE_ID, member)]));
-    Ok(codec::encode(&members.map_err(io::Error::other)?))
-}
-
-/// Makes the state and its log durable, and closes them. The store reads every row and body back.
-fn install(
-    state: &State,
-    building: Building,
-    store: &StateStore,
-    log: &LogStore,
-) -> io::Result<()> {
-    let last = snapshot_meta(state)?.last_log_id.expect("a successor has applied its membership");
-    let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
-    store.install(building, rows, state.header_row(), last.index)?;
-    let vote = Vote::new(last.leader_id.term, NODE_ID);
-    durable(|done| log.save_vote(codec::encode(&vote).to_vec(), done))?;
-    durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))?;
-    store.shutdown();
-    log.shutdown();
-    Ok(())
 }
 
 /// An id that [succeeds](holdfast_proto::succeeds) the old one.

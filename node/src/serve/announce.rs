@@ -17,7 +17,7 @@ const UNCALLED_MAX: Duration = Duration::from_secs(5);
 /// Runs until the cluster refuses this node for good.
 pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoints) -> ServeError {
     let asking =
-        Asking { dialer: node.peers.dialer(), line: None, roster: Some(node.peers.roster()) };
+        Asking { dialer: node.peers.dialer(), ticket: None, roster: Some(node.peers.roster()) };
     let mut warn_at = Some(runtime::now() + UNCALLED_MAX);
     loop {
         let news = match whereabouts::news(node, &endpoints.client, &endpoints.peer).await {

@@ -5,11 +5,18 @@
 //! in it. A start never founds anything in an empty directory, so that a disk that is not mounted
 //! does not become a second cluster.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_machine::State;
+
 use super::ServeError;
-use crate::store::{DataDir, Identity, Place};
+use crate::raft::codec;
+use crate::raft::machine::snapshot_meta;
+use crate::raft::types::{Member, Membership, Vote};
+use crate::store::{Building, DataDir, Identity, LogStore, Place, StateStore, durable};
 
 /// The first node of a new cluster, as [`form`] has written it down.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +60,32 @@ pub(super) fn begun(dir: &DataDir) {
     if let Err(error) = dir.set_founded() {
         tracing::warn!("cannot record that the cluster was started: {error}");
     }
+}
+
+/// The encoded membership of a cluster of one voter.
+pub(crate) fn alone(node_id: u64, member: Member) -> io::Result<bytes::Bytes> {
+    let members =
+        Membership::new(vec![BTreeSet::from([node_id])], BTreeMap::from([(node_id, member)]));
+    Ok(codec::encode(&members.map_err(io::Error::other)?))
+}
+
+/// Makes a first state and its log durable, and closes them. The store reads every row and body back.
+pub(crate) fn install(
+    state: &State,
+    node_id: u64,
+    building: Building,
+    store: &StateStore,
+    log: &LogStore,
+) -> io::Result<()> {
+    let last = snapshot_meta(state)?.last_log_id.expect("a successor has applied its membership");
+    let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
+    store.install(building, rows, state.header_row(), last.index)?;
+    let vote = Vote::new(last.leader_id.term, node_id);
+    durable(|done| log.save_vote(codec::encode(&vote).to_vec(), done))?;
+    durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))?;
+    store.shutdown();
+    log.shutdown();
+    Ok(())
 }
 
 fn taken(dir: &Path, identity: &Identity) -> ServeError {

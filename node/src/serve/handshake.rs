@@ -2,7 +2,7 @@
 //!
 //! A secured node also reads plain text, but only to answer probes and to say why it refuses everything else.
 //! The peer port of a node that is not secured also accepts TLS, because its cluster may just have been secured.
-//! Until the node runs, a client's connection waits here, unless it asks for a page in plain text.
+//! Until the node runs, a client's connection waits here, unless it speaks HTTP/1 in plain text.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::security::certificates;
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request begins with it.
 const HANDSHAKE: u8 = 22;
-/// The first bytes of GET and HEAD in HTTP/1. HTTP/2 begins with `PRI`.
-const PAGE: [u8; 2] = *b"GH";
+/// How the requests of HTTP/1 begin. HTTP/2 begins with `PRI`.
+const HTTP_1: [&[u8]; 7] = [b"G", b"H", b"D", b"O", b"PU", b"PO", b"PA"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Port {
@@ -33,7 +33,7 @@ pub(super) enum Port {
 pub(super) struct Handshakes {
     pub(super) door: Door,
     pub(super) links: Links,
-    /// Whether the client port has its services.
+    /// Whether the client port has services: those of the node, or those of an empty one with a seed.
     pub(super) is_serving: watch::Receiver<bool>,
 }
 
@@ -44,15 +44,16 @@ impl Handshakes {
         port: Port,
         stream: TcpStream,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
-        let (remote, security, mut first) = (stream.peer_addr().ok()?, self.door.security(), [0]);
+        let (remote, security, mut first) =
+            (stream.peer_addr().ok()?, self.door.security(), [0; 2]);
         if port == Port::Peer {
             self.door.knock();
         }
         stream.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
-        if port == Port::Client && !PAGE.contains(&first[0]) {
+        if port == Port::Client && !HTTP_1.iter().any(|method| first.starts_with(method)) {
             self.is_serving.clone().wait_for(|is_serving| *is_serving).await.ok()?;
         }
-        if first == [HANDSHAKE] {
+        if first[0] == HANDSHAKE {
             if port == Port::Peer || security.is_certified() {
                 return self.accept(stream, remote).await;
             }

@@ -10,10 +10,13 @@ use std::time::Duration;
 use holdfast_proto::secrets::JoinLine;
 
 use super::error::MOUNTED;
-use super::join::Asking;
-use super::{Access, Endpoints, Protection, Ready, ServeError, fork, others, protection, reach};
+use super::join::{Asked, Asking, Ticket};
+use super::{
+    Access, Endpoints, Protection, Ready, ServeError, fork, others, protection, reach, seed,
+};
 use crate::config::{Config, Start};
-use crate::grpc::door::Door;
+use crate::grpc::door::{Door, LISTEN};
+use crate::grpc::waiting::{Seed, Waiting};
 use crate::lives::Fork;
 use crate::raft::network::Dialer;
 use crate::raft::peer::Own;
@@ -22,10 +25,10 @@ use crate::runtime;
 use crate::security::Security;
 use crate::store::{DataDir, Identity, Place};
 
-/// How long a directory that is to found a cluster listens whether it belongs to one. A leader dials its
-/// members again 100 ms after a refusal, so its connection is there within that and two round trips.
-const LISTEN: Duration = Duration::from_secs(1);
-/// How much longer it listens once a connection has arrived: TLS and the greeting take further round trips.
+/// Pause between tries to reach a cluster that does not answer.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How much longer than [`LISTEN`] a founder listens once a connection has arrived: TLS and the greeting take
+/// further round trips.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 
 /// A node that knows who it is.
@@ -48,11 +51,13 @@ pub(super) struct Entry<'a> {
     pub(super) endpoints: &'a Endpoints,
     pub(super) door: &'a Door,
     pub(super) ready: &'a Ready,
+    /// Set for an empty node with a seed.
+    pub(super) waiting: Option<&'a Arc<Waiting>>,
 }
 
 impl Entry<'_> {
     /// Finds out who this node is, and writes it down before anybody hears of it.
-    pub(super) async fn establish(&self) -> Result<Established, ServeError> {
+    pub(super) async fn establish(&self, seed: Option<Seed>) -> Result<Established, ServeError> {
         let Entry { config, dir, endpoints, door, .. } = *self;
         let nonce = random();
         let identity = match dir.identity() {
@@ -87,7 +92,7 @@ impl Entry<'_> {
             ticket: dir.ticket()?,
             fork: dir.fork(),
         };
-        let forms = (config.start == Start::Form || dir.founds()).then(|| Member {
+        let mut forms = (config.start == Start::Form || dir.founds()).then(|| Member {
             peer_endpoint: endpoints.peer.clone(),
             client_endpoint: endpoints.client.clone(),
             incarnation: own.incarnation,
@@ -95,6 +100,12 @@ impl Entry<'_> {
             key: if security.is_secured() { security.key.clone() } else { String::new() },
             ..Member::default()
         });
+        if let Some(seed) = seed
+            && let Some(member) = forms.take()
+        {
+            let (dir, id) = (dir.clone(), own.node_id);
+            runtime::blocking(move || seed::begin(&dir, seed, id, member)).await?;
+        }
         let others = match &config.start {
             Start::Join(members) => members.clone(),
             Start::Existing | Start::Form => Vec::new(),
@@ -105,7 +116,7 @@ impl Entry<'_> {
     /// Forms or joins a cluster, unless the directory has one. TRUST is written before IDENTITY, because a
     /// directory with only the latter counts as one of an older release.
     async fn enter(&self, identity: Identity) -> Result<Identity, ServeError> {
-        let Entry { config, dir, endpoints, door, ready, .. } = *self;
+        let Entry { config, dir, endpoints, door, .. } = *self;
         let security = door.security();
         let identity = match (identity.cluster_id, &config.start) {
             (Some(own), Start::Join(members)) => {
@@ -120,8 +131,10 @@ impl Entry<'_> {
                 security.save(dir)?;
                 dir.write_identity(identity)?;
                 let dialer = &dialer(Arc::clone(security));
-                let asking = Asking { dialer, line: self.line(), roster: None };
-                asking.join_first(identity, config, members, endpoints, ready).await?
+                match self.waiting {
+                    Some(waiting) => seed::wait(self, waiting, dialer, identity).await?,
+                    None => self.join(dialer, identity, members).await?,
+                }
             }
         };
         security.save(dir)?;
@@ -130,6 +143,28 @@ impl Entry<'_> {
         }
         protection::check_exposure(security)?;
         Ok(identity)
+    }
+
+    /// Asks until a cluster takes this node in, or refuses it.
+    async fn join(
+        &self,
+        dialer: &Dialer,
+        pending: Identity,
+        members: &[String],
+    ) -> Result<Identity, ServeError> {
+        let ticket = self.line().map(|line| Ticket { ca_hash: line.ca_hash, secret: &line.secret });
+        let mut is_unexplained = ticket.is_none();
+        let asking = Asking { dialer, ticket, roster: None };
+        let explain = |asked| match asked {
+            Asked::Refused(error) => Err(error),
+            Asked::NoAnswer(cause) => {
+                if std::mem::take(&mut is_unexplained) {
+                    tracing::info!("the data directory is new; {MOUNTED}");
+                }
+                Ok(cause)
+            }
+        };
+        asking.join_first(self, pending, members, RETRY_PAUSE, explain).await
     }
 
     /// Whether the join line and the members belong to this directory's cluster.

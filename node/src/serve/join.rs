@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_proto::secrets::JoinLine;
+use holdfast_proto::secrets::Token;
 use holdfast_proto::tls::Untrusted;
 use holdfast_proto::v1;
 use holdfast_proto::v1::cluster_client::ClusterClient;
@@ -11,8 +11,8 @@ use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
 use super::error::MOUNTED;
-use super::{Endpoints, Ready, ServeError, protection};
-use crate::config::Config;
+use super::identity::Entry;
+use super::{ServeError, protection};
 use crate::grpc::{join, own_cluster};
 use crate::raft::network::{Dialer, Expected};
 use crate::raft::roster::Roster;
@@ -21,8 +21,6 @@ use crate::store::{Identity, Network};
 
 /// How long one endpoint may take to answer. A join through a follower takes about ten round trips.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Pause between tries to reach a cluster that does not answer.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// After this time the log says again why a node still waits to join. The time doubles up to
 /// [`SAY_AGAIN_MAX`], so that a node that waits for days does not fill its log.
 const SAY_AGAIN_FIRST: Duration = Duration::from_secs(10);
@@ -33,10 +31,17 @@ const ADVERTISED: &str = "check --advertise-client and --advertise-peer";
 /// How this node asks.
 pub(super) struct Asking<'a> {
     pub(super) dialer: &'a Dialer,
-    /// Its invitation to a secured cluster.
-    pub(super) line: Option<&'a JoinLine>,
+    /// What admits it to a secured cluster.
+    pub(super) ticket: Option<Ticket<'a>>,
     /// Its cluster, once it runs.
     pub(super) roster: Option<&'a Roster>,
+}
+
+/// The secret of a join line or a seed, and the CA that a node must prove to be sent it.
+#[derive(Clone, Copy)]
+pub(super) struct Ticket<'a> {
+    pub(super) ca_hash: [u8; 32],
+    pub(super) secret: &'a Token,
 }
 
 /// Why nobody took this node in.
@@ -48,15 +53,16 @@ pub(super) enum Asked {
 }
 
 impl Asking<'_> {
-    /// Asks until a cluster takes this node in, or refuses it for good.
+    /// Asks until a cluster takes this node in, or `explain` fails instead of saying why it waits.
     pub(super) async fn join_first(
         &self,
+        entry: &Entry<'_>,
         identity: Identity,
-        config: &Config,
         members: &[String],
-        endpoints: &Endpoints,
-        ready: &Ready,
+        pause: Duration,
+        mut explain: impl FnMut(Asked) -> Result<String, ServeError>,
     ) -> Result<Identity, ServeError> {
+        let Entry { config, endpoints, ready, .. } = *entry;
         let request = v1::JoinRequest {
             node_id: config.node_id.unwrap_or(0),
             incarnation: identity.incarnation,
@@ -86,11 +92,8 @@ impl Asking<'_> {
                     let cluster_id = Some(*cluster_id.as_bytes());
                     return Ok(Identity { cluster_id, node_id: joined.node_id, ..identity });
                 }
-                Err(Asked::Refused(error)) => return Err(error),
-                Err(Asked::NoAnswer(cause)) => {
-                    if told.is_empty() && self.line.is_none() {
-                        tracing::info!("the data directory is new; {MOUNTED}");
-                    }
+                Err(asked) => {
+                    let cause = explain(asked)?;
                     ready.tell();
                     if told != cause || runtime::now() >= say_again {
                         tracing::info!("waiting to join a cluster: {cause}");
@@ -98,7 +101,7 @@ impl Asking<'_> {
                         say_again = runtime::now() + silence;
                         silence = SAY_AGAIN_MAX.min(silence * 2);
                     }
-                    runtime::sleep(RETRY_PAUSE).await;
+                    runtime::sleep(pause).await;
                 }
             }
         }
@@ -130,8 +133,8 @@ impl Asking<'_> {
             if self.dialer.security.is_exposed_unasked() {
                 call.metadata_mut().insert(join::EXPOSED, 1.into());
             }
-            if let Some(line) = self.line {
-                call.metadata_mut().insert("authorization", line.secret.bearer());
+            if let Some(ticket) = self.ticket {
+                call.metadata_mut().insert("authorization", ticket.secret.bearer());
             }
             call.set_timeout(ANSWER_MAX);
             match client.join(call).await {
@@ -142,7 +145,7 @@ impl Asking<'_> {
                 },
             }
         }
-        if self.line.is_some() && untrusted == endpoints.len() {
+        if self.ticket.is_some() && untrusted > 0 && untrusted == endpoints.len() {
             let what = "no node has proved the CA of the join line, so its secret was not sent";
             return Err(Asked::Refused(not_invited(what, &causes.join("; "))));
         }
@@ -150,7 +153,7 @@ impl Asking<'_> {
     }
 
     async fn dial(&self, endpoint: &str) -> std::io::Result<ClusterClient<Channel>> {
-        let certified = Expected::Certified(self.line.map(|line| line.ca_hash));
+        let certified = Expected::Certified(self.ticket.map(|ticket| ticket.ca_hash));
         let expected = self.roster.map_or(certified, Expected::Member);
         self.dialer.client(endpoint, expected).await.map(ClusterClient::new)
     }
@@ -190,6 +193,10 @@ impl Asking<'_> {
             ),
             "BAD_REQUEST" => {
                 ServeError::new("join-failed", "the cluster refuses this node", message, ADVERTISED)
+            }
+            // The message says what to do.
+            "NAME_REFUSED" => {
+                ServeError::new("join-failed", "the cluster refuses this name", message, "")
             }
             "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
             // A member gets these from a node that is behind, or ahead.

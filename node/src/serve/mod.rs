@@ -13,7 +13,7 @@ mod admin;
 mod announce;
 mod error;
 mod fork;
-mod found;
+pub(crate) mod found;
 mod handshake;
 mod http;
 mod identity;
@@ -22,6 +22,7 @@ mod others;
 mod protection;
 mod reach;
 mod ready;
+mod seed;
 mod servers;
 mod trust;
 
@@ -45,6 +46,7 @@ use servers::Servers;
 use crate::assemble::{Parts, assemble};
 use crate::config::Config;
 use crate::grpc::door::Door;
+use crate::health::timeline::Timeline;
 use crate::leadership::Leader;
 use crate::node::Node;
 use crate::raft::network::{Dialer, Peers};
@@ -91,12 +93,15 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let (stop_reason, mut stopped_for) = watch::channel(None);
     let ready = Ready::new();
     let dir = open(&config, stop_reason.clone())?;
+    let seed = seed::load(&config, &dir)?;
     let security = Arc::new(protection::decide(&config, &access, &dir)?);
     let sockets = Sockets::bind(&config).await?;
     let endpoints = sockets.endpoints(&config)?;
     // From here on whoever calls learns who this is; what it asks for has to wait for the node.
     let door = Door::new(security);
-    let mut servers = Servers::start(&door, &dir, sockets.client, sockets.peer);
+    let waiting = seed::waiting(seed.as_ref(), &config, &dir, &door)?;
+    let mut servers =
+        Servers::start(&door, &dir, &config, waiting.as_ref(), sockets.client, sockets.peer);
     let entry = Entry {
         config: &config,
         access: &access,
@@ -104,9 +109,10 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         endpoints: &endpoints,
         door: &door,
         ready: &ready,
+        waiting: waiting.as_ref(),
     };
     let identity = tokio::select! {
-        identity = entry.establish() => identity?,
+        identity = entry.establish(seed) => identity?,
         () = &mut stop => return Ok(()),
     };
     let (id, cluster) = (identity.own.node_id, &identity.own.cluster_id);
@@ -210,6 +216,7 @@ async fn bind(addr: SocketAddr) -> Result<TcpListener, ServeError> {
 /// A node with everything it owns.
 struct Running {
     node: Arc<Node>,
+    timeline: Timeline,
 }
 
 impl Running {
@@ -241,6 +248,7 @@ impl Running {
             members.await.map_err(|error| ServeError::stopped(&node, &error.to_string()))?;
         trust::begin(&node, &members)?;
         reach::check_member(&node.config, identity, members).await?;
+        let timeline = Timeline::start(&node).await;
         door.open(&node);
         // Somebody may have said so while it was starting.
         if let Some(lost) = dir.forgot() {
@@ -248,7 +256,7 @@ impl Running {
         }
         node.tasks.spawn(disk_watch::watch(Arc::clone(&node)));
         crate::grpc::mend::start(&node);
-        Ok(Running { node })
+        Ok(Running { node, timeline })
     }
 
     async fn stop(self, servers: Servers) {
@@ -262,10 +270,11 @@ impl Running {
             tracing::warn!("cannot stop consensus: {error}");
         }
         let (log, store) = (node.log.clone(), node.store.clone());
-        let roster = Arc::clone(node.peers.roster());
+        let (roster, timeline) = (Arc::clone(node.peers.roster()), self.timeline.clone());
         runtime::blocking(move || {
             store.shutdown();
             log.shutdown();
+            timeline.store();
             if let Err(error) = roster.save_logs() {
                 tracing::warn!("cannot write HEARD: {error}");
             }

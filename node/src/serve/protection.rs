@@ -3,7 +3,7 @@
 //! | directory | is |
 //! |---|---|
 //! | forms a cluster | secured, unless it is on loopback or told otherwise |
-//! | joins with a line | secured |
+//! | joins with a line or a seed | secured |
 //! | joins without one | as its cluster is |
 //! | has run before | as its TRUST says; without that file, as unprotected as it was |
 
@@ -69,7 +69,16 @@ pub(super) fn decide(
     });
     let present = (is_member && !forms).then_some(trust.network);
     let wrong = |what: &str, help: &str| Err(ServeError::new("bad-config", what, "", help));
+    let is_seeded = config.seed.is_some();
     trust.network = match (&access.protection, present) {
+        (Protection::Insecure, _) if is_seeded => {
+            return wrong("a cluster with a seed is secured", "start without --insecure-network");
+        }
+        (_, Some(Network::Loopback | Network::Insecure)) if is_seeded => {
+            let help = "start the node without --seed, and run holdfast trust secure and holdfast trust renew --seed";
+            return wrong("the cluster of this data directory is not secured", help);
+        }
+        _ if is_seeded => Network::Secured,
         (Protection::Insecure, Some(Network::Secured)) => {
             return wrong("a secured cluster stays secured", "start without --insecure-network");
         }

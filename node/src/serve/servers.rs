@@ -1,6 +1,7 @@
 //! The servers of both ports, from the first moment of a start to the stop.
 //!
 //! Until the node runs, the client port answers only probes; other connections wait in their handshake.
+//! An empty node with a seed answers them at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +15,15 @@ use tonic::transport::Server;
 use super::accept::{self, Incoming};
 use super::handshake::Handshakes;
 use super::http;
+use crate::config::Config;
 use crate::grpc;
 use crate::grpc::access::link::{CALLS_MAX, Links};
 use crate::grpc::door::Door;
+use crate::grpc::waiting::Waiting;
 use crate::node::Node;
 use crate::runtime::{self, watch};
 use crate::store::DataDir;
+use crate::web::guard::Guard;
 
 /// Streams of one client connection: its calls, 1,024 watches, and the 4,096 leases that can be attached to a node.
 /// A client queues further ones.
@@ -32,6 +36,8 @@ const PEER_WINDOW_BYTES: u32 = 16 << 20;
 /// Pings on all connections: a caller that is gone without a word frees its calls.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(10);
+/// How long a connection lasts before the node runs, and how much longer for a call in flight.
+const EARLY_MAX: Duration = Duration::from_secs(10);
 
 /// Both servers. Dropping them closes both ports.
 pub(super) struct Servers {
@@ -48,10 +54,12 @@ impl Servers {
     pub(super) fn start(
         door: &Door,
         dir: &DataDir,
+        config: &Config,
+        waiting: Option<&Arc<Waiting>>,
         client: TcpListener,
         peer: TcpListener,
     ) -> Servers {
-        let (links, (serves, is_serving)) = (Links::default(), watch::channel(false));
+        let (links, (serves, is_serving)) = (Links::default(), watch::channel(waiting.is_some()));
         let handshakes = Handshakes { door: door.clone(), links: links.clone(), is_serving };
         let peers = server()
             .initial_stream_window_size(PEER_WINDOW_BYTES)
@@ -65,7 +73,10 @@ impl Servers {
             Box::pin(std::future::pending()),
         ));
         let ((routes, started), (stop, mut stopping)) = (oneshot::channel(), watch::channel(false));
-        let (mut incoming, probes) = (accept::clients(client, handshakes), http::probe_routes(dir));
+        let (mut incoming, probes) = (
+            accept::clients(client, handshakes),
+            http::probe_routes(dir, waiting, Guard::new(config, door.security())),
+        );
         let client = runtime::spawn(async move {
             let Some(routes) = answer_probes(probes, &mut incoming, started).await else { return };
             serves.send_replace(true);
@@ -120,10 +131,12 @@ async fn answer_probes(
     incoming: &mut Incoming,
     started: oneshot::Receiver<Routes>,
 ) -> Option<Routes> {
-    let router = server().accept_http1(true).add_routes(probes);
+    let early = server().max_connection_age(EARLY_MAX).max_connection_age_grace(EARLY_MAX);
+    let router = early.accept_http1(true).add_routes(probes);
     tokio::select! {
         routes = started => routes.ok(),
-        ended = router.serve_with_incoming(incoming) => {
+        // A server with a shutdown signal sends its connections away when it is dropped.
+        ended = router.serve_with_incoming_shutdown(incoming, std::future::pending()) => {
             tracing::error!("serve probes: {ended:?}");
             None
         }

@@ -45,7 +45,7 @@ pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
             promote: !news.learner_only,
             ..Member::default()
         };
-        let joiner = Joiner { node_id: Some(own.node_id), member };
+        let joiner = Joiner { node_id: Some(own.node_id), member, secret: None };
         if let Err(refused) = tell(&told, &joiner).await {
             return refused;
         }

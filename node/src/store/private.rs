@@ -17,7 +17,8 @@ use super::header::{DataDir, is_database};
 /// The permissions of the group and of all others.
 const OTHERS: u32 = 0o077;
 /// What a node writes beside the log and the state.
-const FILES: [&str; 7] = ["CURRENT", "HEARD", "IDENTITY", "LIFE", "LOCK", "TRUST", "ballast"];
+const FILES: [&str; 9] =
+    ["CURRENT", "EVENTS", "HEARD", "IDENTITY", "INIT", "LIFE", "LOCK", "TRUST", "ballast"];
 
 /// Whether a node writes a file or directory of this name. A crash may leave the `.new` of a small file.
 pub(crate) fn is_of_node(name: &OsStr) -> bool {

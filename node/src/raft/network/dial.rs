@@ -78,6 +78,11 @@ impl Dialer {
         channel(stream, settings(), STEP_MAX).await
     }
 
+    /// The key that the node at a client port proves; `None` if this node is not secured.
+    pub(crate) async fn key_at(&self, endpoint: &str) -> io::Result<Option<String>> {
+        Ok(self.secure(reach(endpoint, None, STEP_MAX).await?, None, STEP_MAX).await?.1)
+    }
+
     async fn secure(
         &self,
         stream: TcpStream,
