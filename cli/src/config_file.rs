@@ -35,12 +35,16 @@ pub(crate) struct ConfigFile {
     pub(crate) advertise_client: Option<String>,
     /// What other nodes are told to connect to.
     pub(crate) advertise_peer: Option<String>,
+    /// Further names of the node for HTTP clients.
+    pub(crate) allow_host: Option<Vec<String>>,
     /// The address that other nodes are dialled from.
     pub(crate) peer_source_addr: Option<IpAddr>,
     /// The id of the node.
     pub(crate) node_id: Option<u64>,
     /// Client endpoints of the cluster to join.
     pub(crate) join: Option<Vec<String>>,
+    /// The seed file.
+    pub(crate) seed: Option<PathBuf>,
     /// How often a leader is heard from, in milliseconds.
     pub(crate) heartbeat_ms: Option<u64>,
     /// Shortest silence before an election, in milliseconds.
@@ -121,8 +125,8 @@ mod tests {
     fn every_key_is_known() {
         let file = parse_it(
             "data_dir = \"/d\"\nclient_addr = \"127.0.0.1:1\"\npeer_addr = \"127.0.0.1:2\"\n\
-             advertise_client = \"a:1\"\nadvertise_peer = \"a:2\"\n\
-             peer_source_addr = \"127.0.0.9\"\nnode_id = 3\njoin = [\"b:1\"]\n\
+             advertise_client = \"a:1\"\nadvertise_peer = \"a:2\"\nallow_host = [\"c\"]\n\
+             peer_source_addr = \"127.0.0.9\"\nnode_id = 3\njoin = [\"b:1\"]\nseed = \"/s\"\n\
              heartbeat_ms = 50\nelection_min_ms = 150\nelection_max_ms = 300\n\
              snapshot_every_entries = 1000\nlog_keep_entries = 10\nquota_bytes = 9000000\n\
              disk_floor_bytes = 0\nlog_format = \"json\"\n",

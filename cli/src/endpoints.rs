@@ -17,7 +17,7 @@ use crate::local::state_file::LocalCluster;
 use crate::names::LocalName;
 
 /// What is asked when nothing is known.
-const DEFAULT: &str = "127.0.0.1:7480";
+pub(crate) const DEFAULT: &str = "127.0.0.1:7480";
 
 /// The endpoints that a command works with, at least one.
 pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
@@ -82,7 +82,8 @@ pub(crate) fn split(lists: &[String]) -> Vec<String> {
     words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-fn checked(lists: Vec<String>, origin: &str) -> Outcome<Vec<String>> {
+/// As [`split`], and refuses what is no endpoint. `origin` says where the lists come from.
+pub(crate) fn checked(lists: Vec<String>, origin: &str) -> Outcome<Vec<String>> {
     let endpoints = split(&lists);
     let wrong = match endpoints.iter().find(|endpoint| !is_endpoint(endpoint)) {
         None if endpoints.is_empty() => String::new(),

@@ -145,11 +145,10 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
     let set = |to: &mut u64, flag: Option<u64>, file: Option<u64>| {
         *to = flag.or(file).unwrap_or(*to);
     };
-    addresses::settle(&mut config, args, &file);
     config.peer_source_addr = args.peer_source_addr.or(file.peer_source_addr);
     config.node_id = args.node_id.or(file.node_id);
     let join = endpoints::split(&match args.join.is_empty() {
-        true => file.join.unwrap_or_default(),
+        true => file.join.clone().unwrap_or_default(),
         false => args.join.clone(),
     });
     if join.iter().any(|endpoint| endpoint.contains("hfj1_")) {
@@ -161,6 +160,9 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
         (false, false) => Start::Join(join),
         (false, true) => Start::Existing,
     };
+    let seed = args.seed.clone().or(file.seed.clone());
+    config.seed = seed.map(|path| if input::is_dash(&path) { "/dev/stdin".into() } else { path });
+    addresses::settle(&mut config, args, &file);
     config.moved = args.moved;
     set(&mut config.heartbeat_ms, args.heartbeat_ms, file.heartbeat_ms);
     set(&mut config.election_min_ms, args.election_min_ms, file.election_min_ms);

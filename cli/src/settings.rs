@@ -58,6 +58,15 @@ pub(crate) const SETTINGS: &[Setting] = &[
         value: |config| config.advertise_peer.as_ref().map(quoted),
     },
     Setting {
+        key: "allow_host",
+        bound: "at most 64 names or IP addresses",
+        example: "[\"holdfast.example\"]",
+        value: |config| {
+            let quoted: Vec<String> = config.allow_host.iter().map(quoted).collect();
+            (!quoted.is_empty()).then(|| format!("[{}]", quoted.join(", ")))
+        },
+    },
+    Setting {
         key: "peer_source_addr",
         bound: "an address of this machine",
         example: "\"192.0.2.1\"",
@@ -80,6 +89,12 @@ pub(crate) const SETTINGS: &[Setting] = &[
             }
             Start::Existing | Start::Form => None,
         },
+    },
+    Setting {
+        key: "seed",
+        bound: "ignored once the node has joined",
+        example: "\"/etc/holdfast/seed\"",
+        value: |config| config.seed.as_ref().map(|path| quoted(path.display())),
     },
     Setting {
         key: "heartbeat_ms",

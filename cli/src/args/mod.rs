@@ -13,6 +13,7 @@ mod object;
 mod rescue;
 mod serve;
 mod trust;
+mod ui;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -39,8 +40,10 @@ pub(crate) use object::{AboutArgs, Entry as MetadataEntry, ObjectArgs, ObjectVer
 pub(crate) use rescue::{BackupArgs, RecoverArgs, RestoreArgs};
 pub(crate) use serve::{ConfigArgs, ConfigVerb, FormArgs, ServeArgs};
 pub(crate) use trust::{
-    ClientsArgs, ClientsVerb, JoinArgs, NewClient, RoleName, TrustArgs, TrustVerb,
+    ClientsArgs, ClientsVerb, CredentialFormat, InitArgs, JoinArgs, NewClient, RoleName, TrustArgs,
+    TrustVerb,
 };
+pub(crate) use ui::UiArgs;
 
 /// How long a command tries if it is not told.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,10 +88,14 @@ pub(crate) enum Command {
     Serve(ServeArgs),
     /// Join a secured cluster and run the node, by default at the address that leads to the cluster
     Join(JoinArgs),
+    /// Found the cluster of nodes that were started with a seed; changes nothing if it exists
+    Init(InitArgs),
     /// Show the settings of a node and their origin
     Config(ConfigArgs),
     /// Show whether the cluster is healthy
     Status(StatusArgs),
+    /// Open the status page in a browser, also that of a secured cluster
+    Ui(UiArgs),
     /// Check links, disks, versions, settings and the backup, and say what to mend
     #[command(after_help = DOCTOR_EXITS)]
     Doctor(ClusterArgs),
@@ -96,7 +103,7 @@ pub(crate) enum Command {
     Members(MembersArgs),
     /// Add, list and remove the credentials of a secured cluster
     Clients(ClientsArgs),
-    /// Secure a cluster, or replace its CA and credentials
+    /// Write a seed, secure a cluster, or replace its CA and credentials
     Trust(TrustArgs),
     /// Write all data of the cluster to a file, while writes continue
     Backup(BackupArgs),
@@ -237,6 +244,7 @@ mod tests {
             "holdfast bench claim --rate 500 --endpoints a:1",
             "holdfast bench failover --local --rounds 5 -o json",
             "holdfast status --watch --endpoints a:1,b:2",
+            "holdfast ui --no-open --port 7479",
             "holdfast members -o json",
             "holdfast members list --local",
             "holdfast members lead",

@@ -52,6 +52,15 @@ pub(crate) enum MembersVerb {
         #[arg(long, default_value = "1h", value_parser = parse_duration)]
         ttl: Duration,
     },
+    /// Let nodes with the cluster's seed join under further names, and list the admitted names
+    Admit {
+        /// The client addresses that the nodes advertise
+        #[arg(value_delimiter = ',', value_name = "HOST:PORT")]
+        names: Vec<String>,
+        /// Take these names out instead; a member stays a member
+        #[arg(long, requires = "names")]
+        revoke: bool,
+    },
     /// List the invitations
     Invitations,
     /// Revoke an invitation
@@ -66,7 +75,7 @@ pub(crate) enum MembersVerb {
         /// n2
         node: NodeRef,
     },
-    /// Remove a dead node, and print the command with which a new machine takes its place
+    /// Remove a dead node, and let a new one take its place: by the seed, or with the command that is printed
     Replace {
         /// n2
         node: NodeRef,

@@ -23,19 +23,23 @@ pub(crate) struct ServeArgs {
     /// Data directory of this node
     #[arg(long, env = "HOLDFAST_DATA_DIR", value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Address to serve clients on [default: 127.0.0.1:7480]
+    /// Address to serve clients on [default: 127.0.0.1:7480; with a seed, all addresses]
     #[arg(long, env = "HOLDFAST_CLIENT_ADDR", value_name = "IP:PORT")]
     pub(crate) client_addr: Option<SocketAddr>,
     /// Address to serve other nodes on [default: port 7481 at the client address]
     #[arg(long, env = "HOLDFAST_PEER_ADDR", value_name = "IP:PORT")]
     pub(crate) peer_addr: Option<SocketAddr>,
-    /// Address that clients connect to [default: the client address]
+    /// Address that clients connect to [default: the client address; with a seed, the entry of join that
+    /// has this machine's host name]
     #[arg(long, env = "HOLDFAST_ADVERTISE_CLIENT", value_name = "HOST:PORT")]
     pub(crate) advertise_client: Option<String>,
     /// Address that other nodes connect to [default: the peer port at the host of advertise-client, or
     /// the peer address]
     #[arg(long, env = "HOLDFAST_ADVERTISE_PEER", value_name = "HOST:PORT")]
     pub(crate) advertise_peer: Option<String>,
+    /// Further names of this node for HTTP clients, such as that of a proxy; its certificate lists them too
+    #[arg(long, env = "HOLDFAST_ALLOW_HOST", value_delimiter = ',', value_name = "HOST,…")]
+    pub(crate) allow_host: Vec<String>,
     /// Source address of connections to other nodes [default: chosen by the system]
     #[arg(long, env = "HOLDFAST_PEER_SOURCE_ADDR", value_name = "IP")]
     pub(crate) peer_source_addr: Option<IpAddr>,
@@ -48,6 +52,9 @@ pub(crate) struct ServeArgs {
     /// Client endpoints of the cluster to join; ignored once the node has joined
     #[arg(long, env = "HOLDFAST_JOIN", value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) join: Vec<String>,
+    /// Seed file from holdfast trust new; join then lists all nodes, and an empty node waits for holdfast init
+    #[arg(long, env = "HOLDFAST_SEED", value_name = "FILE")]
+    pub(crate) seed: Option<PathBuf>,
     /// Secure a new cluster even on loopback; beyond loopback that is the default
     #[arg(long, conflicts_with = "insecure_network")]
     pub(crate) secure: bool,

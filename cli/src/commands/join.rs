@@ -35,7 +35,10 @@ pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
     let first = first.map_err(|error| bad("cannot read the join line").cause(error.what))?;
     let text = first.ok_or_else(|| bad("stdin has no join line"))?.text;
     let line = JoinLine::decode(&text).ok_or_else(mistyped)?;
-    let (mut serve, file) = (args.serve.clone(), config_file::of(args.serve.config.as_deref())?);
+    let (mut serve, mut file) =
+        (args.serve.clone(), config_file::of(args.serve.config.as_deref())?);
+    // The line admits the node, also in a deployment whose settings name a seed.
+    (serve.seed, file.seed) = (None, None);
     serve.join.extend(line.endpoints.iter().cloned());
     serve.client_addr = serve.client_addr.or(file.client_addr).or_else(|| towards(&line.endpoints));
     let mut access = Access::default();

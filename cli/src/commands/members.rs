@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use holdfast_client::{Member, Members};
 use serde_json::{Value, json};
 
-use super::invite;
+use super::{invite, seed};
 use crate::args::{MembersArgs, MembersVerb};
 use crate::codes::{Code, Exit};
 use crate::connect::Connection;
@@ -17,7 +17,7 @@ use crate::names::{NodeRef, node_name};
 use crate::output::{Output, table};
 use crate::probe::{NODE_WITHIN, Probe};
 use crate::roles;
-use crate::shell::{option, word};
+use crate::shell::{self, option, word};
 use crate::status::{Assessment, NodeView, State, look};
 use crate::units::human;
 
@@ -32,6 +32,9 @@ pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
             list(&connection, &endpoints, *local, output).await?;
         }
         Some(MembersVerb::Invite { ttl }) => invite::invite(&connection, *ttl, output).await?,
+        Some(MembersVerb::Admit { names, revoke }) => {
+            seed::admit(&connection, names, *revoke, output).await?;
+        }
         Some(MembersVerb::Invitations) => invite::list(&connection, output).await?,
         Some(MembersVerb::Revoke { id }) => invite::revoke(&connection, *id, output).await?,
         Some(MembersVerb::Remove { node }) => {
@@ -183,7 +186,11 @@ async fn replace(
             "join the new machine first, and then run holdfast members remove {name}"
         )));
     }
+    let is_seeded = seed::stored(connection).await?.valid;
     let removed = remove(connection, NodeRef::Id(dead.node_id)).await?;
+    if is_seeded {
+        return readmit(connection, &removed, output).await;
+    }
     retire(args, &removed).await?;
     let line = match endpoints::local(&args.call.cluster)? {
         Some((places, _)) => format!("holdfast local join{}", places.name_flag()),
@@ -196,6 +203,24 @@ async fn replace(
         text.lines(),
         || json!({ "schema": "holdfast.members.replace/v1", "node": name, "command": line }),
     );
+    removed.warn(output);
+    Ok(())
+}
+
+/// Lets a node with the seed join under the name of a removed one.
+async fn readmit(connection: &Connection, removed: &Removed, output: Output) -> Outcome<()> {
+    let (Removed { name, endpoint, .. }, trust) = (removed, connection.client.trust());
+    let admitted = trust.change_seed(None, std::slice::from_ref(endpoint), &[]);
+    connection.call(admitted).await.map_err(|failure| {
+        let admit = shell::command("members admit", &[endpoint], &[]);
+        failure.help(format!("{name} was removed; finish with {admit}"))
+    })?;
+    let text = format!(
+        "removed {name}; a node with the seed and an empty data directory now joins as {endpoint}"
+    );
+    output.answer(&text, || {
+        json!({ "schema": "holdfast.members.replace/v1", "node": name, "command": null, "name": endpoint })
+    });
     removed.warn(output);
     Ok(())
 }

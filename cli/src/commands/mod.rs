@@ -11,6 +11,7 @@ pub(crate) mod form;
 mod group;
 mod hand_over;
 pub(crate) mod help;
+mod init;
 pub(crate) mod invite;
 pub(crate) mod join;
 pub(crate) mod lock;
@@ -19,6 +20,7 @@ pub(crate) mod members;
 pub(crate) mod object;
 pub(crate) mod recover;
 pub(crate) mod restore;
+mod seed;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod stm;
@@ -65,7 +67,9 @@ pub(crate) fn run(command: &Command, output: Output) -> Outcome<Exit> {
         }
         Command::Local(args) => wait(local::run(args, output)),
         Command::Demo(args) => wait(demo::run(args, output)),
+        Command::Init(args) => wait(init::run(args, output)),
         Command::Status(args) => wait(status::run(args, output)),
+        Command::Ui(args) => wait(crate::ui::run(args, output)),
         Command::Doctor(args) => wait(doctor::run(args, output)),
         Command::Members(args) => wait(members::run(args, output)),
         Command::Clients(args) => wait(clients::run(args, output)),

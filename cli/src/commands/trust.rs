@@ -3,17 +3,18 @@
 //! Both close the connection that asks for them, so the answer may be lost. The command therefore writes the new
 //! files first, and is done when the cluster accepts one of them.
 
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use holdfast_client::{Client, ClientConfig, Credential, Error};
 use holdfast_node::new_authority;
-use holdfast_proto::secrets::CredentialFile;
+use holdfast_proto::secrets::{CredentialFile, SeedFile};
 use holdfast_proto::v1;
 use serde_json::json;
 
 use super::clients::{self, file_name, file_of, take_back, write_new};
+use super::seed::{self, FIRST_ADMIN};
 use crate::args::{TrustArgs, TrustVerb};
 use crate::codes::{Code, Exit};
 use crate::connect::{self, Connection};
@@ -23,56 +24,67 @@ use crate::output::Output;
 use crate::probe::{NODE_WITHIN, Probe};
 use crate::{credential, endpoints, home, shell};
 
-/// The name that a cluster gives its first credential.
-const FIRST_ADMIN: &str = "admin";
 /// Pause before a node is asked again whether it accepts the new credential.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(args: &TrustArgs, output: Output) -> Outcome<Exit> {
-    if endpoints::local(&args.call.cluster)?.is_some() {
-        return Err(Failure::new(Code::Usage, "the cluster of holdfast up stays on loopback, without credentials")
-            .help("name another cluster with --endpoints; to try TLS on one machine: holdfast serve --form --secure"));
-    }
-    let connection = Connection::open(&args.call, output).await?;
-    let members = clients::endpoints(&connection).await?;
-    let seen = Probe::new(&connection.client.endpoints()).all(NODE_WITHIN).await;
-    let running =
-        seen.into_iter().filter_map(|(endpoint, seen)| seen.ok().map(|_| endpoint)).collect();
-    let change = Change { members, running, timeout: args.call.timeout() };
     match &args.verb {
-        TrustVerb::Secure { file } => {
-            let destination = Destination::for_secret(file, output)?;
-            let credential = if destination.file().is_some() {
-                change.secure(&connection.client, file).await?;
-                shell::path(file)
-            } else {
-                change.secure_to_stream(&connection.client, &destination).await?;
-                "FILE".to_owned()
-            };
-            let next = format!("  Next    holdfast clients add NAME --credential {credential}");
-            destination.answer(
-                output,
-                ["Secured. Clients are refused until they have a credential.", "", &next],
-                || json!({ "schema": "holdfast.trust.secure/v1", "file": file.to_string_lossy() }),
-            );
-        }
-        TrustVerb::Renew { dir } => {
-            home::refuse_dash(dir)?;
-            clients::own()?;
-            let all = connection.call(connection.client.trust().list()).await?.credentials;
-            let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-            made.map_err(|error| Failure::file("create", dir, &error))?;
-            let files: Vec<_> = all.iter().map(|it| (it, dir.join(file_name(&it.name)))).collect();
-            change.renew(&connection.client, &files).await?;
-            let text = format!(
-                "Renewed. Replace each client's credential file with its new one from {}.",
-                shell::path(dir)
-            );
-            let files: Vec<_> = files.iter().map(|(_, path)| path.to_string_lossy()).collect();
-            output.answer(&text, || json!({ "schema": "holdfast.trust.renew/v1", "files": files }));
-        }
+        TrustVerb::New { dir } => seed::new(dir, &args.call.cluster.endpoints, output)?,
+        TrustVerb::Secure { file } => secure(args, file, output).await?,
+        TrustVerb::Renew { dir, seed } => renew(args, dir, *seed, output).await?,
     }
     Ok(Exit::Done)
+}
+
+async fn secure(args: &TrustArgs, file: &Path, output: Output) -> Outcome<()> {
+    let (connection, change) = Change::open(args, output).await?;
+    let destination = Destination::for_secret(file, output)?;
+    let credential = if destination.file().is_some() {
+        change.secure(&connection.client, file).await?;
+        shell::path(file)
+    } else {
+        change.secure_to_stream(&connection.client, &destination).await?;
+        "FILE".to_owned()
+    };
+    let next = format!("  Next    holdfast clients add NAME --credential {credential}");
+    destination.answer(
+        output,
+        ["Secured. Clients are refused until they have a credential.", "", &next],
+        || json!({ "schema": "holdfast.trust.secure/v1", "file": file.to_string_lossy() }),
+    );
+    Ok(())
+}
+
+async fn renew(args: &TrustArgs, dir: &Path, wants_seed: bool, output: Output) -> Outcome<()> {
+    let (connection, change) = Change::open(args, output).await?;
+    home::refuse_dash(dir)?;
+    clients::own()?;
+    let trust = connection.client.trust();
+    let all = connection.call(trust.list()).await?.credentials;
+    if wants_seed {
+        // First, because a cluster with older nodes refuses it.
+        connection.call(trust.change_seed(None, &change.members, &[])).await?;
+    }
+    let stored = seed::stored(&connection).await?;
+    let seed =
+        (wants_seed || stored.valid || !stored.names.is_empty()).then(|| dir.join(seed::FILE));
+    seed::create_dir(dir)?;
+    let files: Vec<_> = all.iter().map(|it| (it, dir.join(file_name(&it.name)))).collect();
+    change.renew(&connection.client, &files, seed.as_ref()).await?;
+    let mut text = format!(
+        "Renewed. Replace each client's credential file with its new one from {}.",
+        shell::path(dir)
+    );
+    if let Some(seed) = &seed {
+        text += &format!(" Only {} admits nodes now; give it to all of them.", shell::path(seed));
+    }
+    let files: Vec<_> = files.iter().map(|(_, path)| path.to_string_lossy()).collect();
+    let seed = seed.as_ref().map(|path| path.to_string_lossy());
+    output.answer(
+        &text,
+        || json!({ "schema": "holdfast.trust.renew/v1", "files": files, "seed": seed }),
+    );
+    Ok(())
 }
 
 struct Change {
@@ -84,6 +96,19 @@ struct Change {
 }
 
 impl Change {
+    async fn open(args: &TrustArgs, output: Output) -> Outcome<(Connection, Change)> {
+        if endpoints::local(&args.call.cluster)?.is_some() {
+            return Err(Failure::new(Code::Usage, "the cluster of holdfast up stays on loopback, without credentials")
+                .help("name another cluster with --endpoints; to try TLS on one machine: holdfast serve --form --secure"));
+        }
+        let connection = Connection::open(&args.call, output).await?;
+        let members = clients::endpoints(&connection).await?;
+        let seen = Probe::new(&connection.client.endpoints()).all(NODE_WITHIN).await;
+        let running =
+            seen.into_iter().filter_map(|(endpoint, seen)| seen.ok().map(|_| endpoint)).collect();
+        Ok((connection, Change { members, running, timeout: args.call.timeout() }))
+    }
+
     async fn secure(&self, client: &Client, path: &Path) -> Outcome<()> {
         let authority = new_authority();
         let file = CredentialFile::new(FIRST_ADMIN, self.members.clone(), &authority.certificate);
@@ -99,7 +124,7 @@ impl Change {
         // The key of that CA has travelled in plain text.
         let next = path.with_added_extension("new");
         let credential = v1::Credential { name: FIRST_ADMIN.to_owned(), ..Default::default() };
-        self.renew(&admin, &[(&credential, next.clone())]).await.map_err(|failure| {
+        self.renew(&admin, &[(&credential, next.clone())], None).await.map_err(|failure| {
             let (first, second) = (shell::path(path), shell::path(&next));
             failure.help(format!("the cluster is secured; run holdfast trust renew with {first}, or else with {second}"))
         })?;
@@ -125,7 +150,13 @@ impl Change {
         std::fs::remove_dir_all(&dir).map_err(|error| Failure::file("remove", &dir, &error))
     }
 
-    async fn renew(&self, client: &Client, all: &[(&v1::Credential, PathBuf)]) -> Outcome<()> {
+    /// Also makes a new seed, if there is a path for it.
+    async fn renew(
+        &self,
+        client: &Client,
+        all: &[(&v1::Credential, PathBuf)],
+        seed: Option<&PathBuf>,
+    ) -> Outcome<()> {
         let (authority, mut files, mut paths) = (new_authority(), Vec::new(), Vec::new());
         for (credential, path) in all {
             let file = file_of(credential, self.members.clone(), &authority.certificate);
@@ -133,10 +164,34 @@ impl Change {
             files.push(file);
             paths.push(path);
         }
-        let first =
-            paths.first().ok_or_else(|| Failure::bug("a secured cluster has no credential"))?;
-        let renewed = self.carry_out(client.trust().renew(authority, &files), first).await;
-        renewed.map(drop).map_err(|failure| take_back(failure, &paths))
+        let admin = all.iter().zip(&files).min_by_key(|((credential, _), _)| {
+            (credential.role() != v1::CredentialRole::Admin, &credential.name)
+        });
+        let ((_, admin_path), admin) =
+            admin.ok_or_else(|| Failure::bug("a secured cluster has no credential"))?;
+        let new = SeedFile::new(&authority, &admin.token);
+        if let Some(path) = seed {
+            seed::write_new(&new, path).map_err(|failure| take_back(failure, &paths))?;
+            paths.push(path);
+        }
+        let again = || {
+            let admin = shell::path(admin_path);
+            format!(
+                "the new seed may not work; if the cluster accepts {admin}, renew again with that file"
+            )
+        };
+        let renewed = self.carry_out(client.trust().renew(authority, &files), admin_path).await;
+        let client = renewed.map_err(|failure| match take_back(failure, &paths) {
+            failure if failure.code == Code::OutcomeUnknown && seed.is_some() => {
+                failure.and_help(again())
+            }
+            failure => failure,
+        })?;
+        if seed.is_some() {
+            let changed = client.trust().change_seed(Some(&new.secret), &[], &[]).await;
+            changed.map_err(|error| connect::failure(&error).help(again()))?;
+        }
+        Ok(())
     }
 
     /// Makes a call, and waits until the running nodes accept the credential at `path`. Returns a client with it.

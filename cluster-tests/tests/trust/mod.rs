@@ -4,6 +4,7 @@ mod joining;
 mod life;
 mod roles;
 mod rotation;
+mod seeds;
 mod strangers;
 mod wire;
 

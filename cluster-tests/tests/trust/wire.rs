@@ -31,8 +31,17 @@ impl Wire {
         endpoint: &str,
         key: Option<&KeyPair>,
     ) -> anyhow::Result<Wire> {
+        Wire::trusting(&cluster.credential().context("secured")?.file().ca, endpoint, key).await
+    }
+
+    /// As [`Wire::tls`], for a node of this CA.
+    pub(super) async fn trusting(
+        ca: &str,
+        endpoint: &str,
+        key: Option<&KeyPair>,
+    ) -> anyhow::Result<Wire> {
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(tls::certificate(&cluster.credential().context("secured")?.file().ca)?)?;
+        roots.add(tls::certificate(ca)?)?;
         let builder = tls::builder().with_root_certificates(roots);
         let config = match key {
             None => builder.with_no_client_auth(),
