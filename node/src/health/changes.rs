@@ -8,7 +8,7 @@ use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, Verdict};
 use crate::runtime::{self, Instant};
 
 /// How long a change must last. An election, and the reports that tell of it, take less.
-const LASTING: Duration = Duration::from_millis(1500);
+pub(super) const LASTING: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Trouble {

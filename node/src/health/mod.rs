@@ -9,6 +9,8 @@
 mod changes;
 mod report;
 mod survey;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod timeline;
 mod verdict;
 
 use std::sync::Arc;

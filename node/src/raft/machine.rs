@@ -51,6 +51,8 @@ pub(crate) struct Applied {
     history: RwLock<History>,
     digests: Mutex<Vec<(u64, [u8; 32])>>,
     pins: Pins,
+    #[cfg(not(feature = "sim"))]
+    pub(crate) events: crate::events::Events,
 }
 
 impl Applied {
@@ -171,6 +173,8 @@ impl StateMachine {
             index,
             digests: Mutex::new(Vec::new()),
             pins: store.pins().clone(),
+            #[cfg(not(feature = "sim"))]
+            events: Default::default(),
         };
         Ok(StateMachine { applied: Arc::new(applied), store })
     }
@@ -190,6 +194,11 @@ impl StateMachine {
         for item in run {
             let (entry, responder) = item?;
             let applied = apply_entry(&mut state, &entry)?;
+            #[cfg(not(feature = "sim"))]
+            self.applied
+                .events
+                .note_entry(&applied, &state, || wall_ms(&entry))
+                .map_err(io::Error::other)?;
             let values = applied.changes.iter().filter_map(|change| change.value.as_deref());
             let of_bodies = applied.bodies.iter().filter_map(|body| body.bytes.as_deref());
             bytes += values.chain(of_bodies).map(<[u8]>::len).sum::<usize>();
@@ -272,6 +281,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             Ok(state)
         })
         .await?;
+        #[cfg(not(feature = "sim"))]
+        self.applied.events.note_gap();
         let before = self.applied.publish_installed(state);
         runtime::blocking(move || drop(before)).await;
         Ok(())
@@ -300,6 +311,13 @@ pub(crate) fn apply_entry(
         }
     };
     applied.map_err(io::Error::other)
+}
+
+/// The leader's wall clock in an entry that was applied and has changed rows.
+#[cfg(not(feature = "sim"))]
+fn wall_ms(entry: &Entry) -> u64 {
+    let EntryPayload::Normal(batch) = &entry.payload else { return 0 };
+    holdfast_machine::Entry::decode(&batch.0).expect("it was decoded before").wall_ms
 }
 
 /// Makes snapshots of the state as it was when openraft asked.

@@ -1,4 +1,4 @@
-//! Small checked text files: IDENTITY, CURRENT, LIFE, HEARD and TRUST.
+//! Small checked text files: IDENTITY, CURRENT, LIFE, HEARD, TRUST and EVENTS.
 //!
 //! ```text
 //! holdfast identity 1
@@ -14,7 +14,7 @@
 //! written. A copy of such a file gives itself away.
 //!
 //! Invariant: a file is replaced as a whole (written aside, synced, renamed, directory synced), so
-//! that a crash leaves the old or the new one.
+//! that a crash leaves the old or the new one. Only EVENTS goes without the syncs.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -85,6 +85,13 @@ impl Record {
     pub(super) fn write(&self, path: &Path, name: &'static str) -> io::Result<()> {
         let aside = path.with_extension("new");
         self.finish(create(&aside)?, &aside, path, name)
+    }
+
+    /// Replaces `path` without a sync. After a power cut it may be old, missing or damaged.
+    pub(super) fn write_unsynced(&self, path: &Path, name: &'static str) -> io::Result<()> {
+        let aside = path.with_extension("new");
+        create(&aside)?.write_all(self.format(name).as_bytes())?;
+        fs::rename(aside, path)
     }
 
     /// Replaces `path` durably, with the place of the new file in it, which is returned.

@@ -504,6 +504,11 @@ pub fn waiting(state: &State, namespace: &str, changesource: i64) -> Result<Vec<
     queues::SOURCES.waiting(view, namespace, &head)
 }
 
+/// The first `limit` namespaces that have change sources, in order.
+pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
+    SOURCES.namespaces(state.view()).take(limit).collect()
+}
+
 /// How many change sources there are, in all namespaces.
 pub fn counts(state: &State) -> Result<Counts, Fault> {
     let view = state.view();
@@ -539,7 +544,7 @@ impl Event {
 }
 
 /// Whether a row is one that those who watch learn of.
-pub(crate) fn is_event(key: &[u8]) -> bool {
+pub fn is_event(key: &[u8]) -> bool {
     SOURCES.has(key)
 }
 

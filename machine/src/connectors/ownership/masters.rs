@@ -423,7 +423,7 @@ pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(first.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms).map(|(_, lease)| lease))
 }
 
-/// Ends a lease that has lapsed.
+/// Ends a lease, even one that has lapsed.
 pub(crate) fn expire(txn: &mut Txn<'_>, lease: u64) -> Result<(), Fault> {
     let row = leases::named(txn.view(), lease)?;
     end_lease(txn, lease, &row).map(drop)
@@ -507,6 +507,11 @@ pub fn list(state: &State, namespace: &str) -> Result<Vec<Master>, Fault> {
     Ok(masters)
 }
 
+/// The first `limit` namespaces that have masters, in order.
+pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
+    MASTERS.namespaces(state.view()).take(limit).collect()
+}
+
 /// How many masters have a live lease, in all namespaces.
 pub fn alive_count(state: &State) -> Result<u64, Fault> {
     leases::live_count(state.view())
@@ -561,7 +566,7 @@ impl Event {
 }
 
 /// Whether a row is one that those who watch learn of.
-pub(crate) fn is_event(key: &[u8]) -> bool {
+pub fn is_event(key: &[u8]) -> bool {
     MASTERS.has(key)
 }
 

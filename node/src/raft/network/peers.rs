@@ -157,6 +157,20 @@ impl Peers {
         }
     }
 
+    /// Gives another node these events, and returns its own; `None` if the call fails. An older release has none.
+    pub(crate) async fn exchange_events(
+        &self,
+        node: u64,
+        events: Vec<peer::Event>,
+    ) -> Option<Vec<peer::Event>> {
+        let request = peer::EventsRequest { events };
+        let ask = async |line: Line| line.rpc().events(line.request(request)).await;
+        match self.shared_way(node).call(ask).await {
+            Ok(answer) => Some(answer.events),
+            Err(status) => (status.code() == Code::Unimplemented).then(Vec::new),
+        }
+    }
+
     /// Asks who listens at an endpoint, without saying who asks.
     pub(crate) async fn ask_who(
         &self,

@@ -1,0 +1,78 @@
+//! All nodes come to list the same events, each once, and restarts change none of them. // H3
+
+use anyhow::ensure;
+use holdfast_cluster_tests::{Cluster, Options, http};
+use holdfast_proto::peer::event::What;
+use holdfast_proto::peer::{Event, EventList};
+use prost::Message as _;
+
+/// The events in a node's file, which has them exactly; the page rounds their times.
+fn stored(cluster: &Cluster, index: usize) -> Option<Vec<Event>> {
+    let text = std::fs::read_to_string(cluster.data_dir(index).join("EVENTS")).ok()?;
+    let list = hex::decode(text.lines().find_map(|line| line.strip_prefix("list "))?).ok()?;
+    Some(EventList::decode(&*list).ok()?.events)
+}
+
+/// Waits until the running nodes agree on events of which one is wanted.
+async fn agreed(
+    cluster: &Cluster,
+    what: &str,
+    is_wanted: impl Fn(&What) -> bool,
+) -> anyhow::Result<Vec<Event>> {
+    let look = async || {
+        let mut lists = cluster.running().into_iter().map(|index| stored(cluster, index));
+        let first = lists.next()??;
+        let has_it = first.iter().flat_map(|event| &event.what).any(&is_wanted);
+        (has_it && lists.all(|list| list.as_ref() == Some(&first))).then_some(first)
+    };
+    cluster.wait(what, look).await
+}
+
+fn is_fail_over(event: &&Event) -> bool {
+    matches!(event.what, Some(What::FailOver(_)))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, Options::electing()).await?;
+    let client = cluster.client();
+    let (masters, sources) = (client.masters(), client.change_sources());
+    let source = sources.find_id("git-main").await?;
+    for name in ["first-master", "second-master"] {
+        sources.unset_master(source).await?;
+        sources.set_master(source, masters.find_id(name).await?).await?;
+    }
+    let leader = cluster.leader().await?;
+    let (id, term) = (leader as u64 + 1, cluster.status(leader).await?.header.term);
+    cluster.kill(leader);
+    agreed(
+        &cluster,
+        "the leader is silent",
+        |it| matches!(it, What::Silent(it) if it.node_id == id),
+    )
+    .await?;
+    let is_next = |it: &What| matches!(it, What::Election(it) if it.term > term && it.leaderless_ms > Some(0));
+    let before = agreed(&cluster, "another one is elected", is_next).await?;
+    let moves: Vec<_> = before.iter().filter(is_fail_over).collect();
+    ensure!(moves.len() == 1 && moves[0].namespace == "default", "{before:#?}");
+    ensure!(before.iter().any(|it| matches!(it.what, Some(What::Joined(_)))), "{before:#?}");
+
+    // It gets the events from the others.
+    std::fs::write(cluster.data_dir(leader).join("EVENTS"), "damaged")?;
+    cluster.start_node(leader)?;
+    let after =
+        agreed(&cluster, "it is back", |it| matches!(it, What::Back(it) if it.node_id == id))
+            .await?;
+    ensure!(after.iter().filter(is_fail_over).eq(moves.iter().copied()), "{after:#?}");
+    let of_members = |it: &&Event| matches!(it.what, Some(What::Joined(_) | What::Left(_)));
+    ensure!(after.iter().filter(of_members).eq(before.iter().filter(of_members)), "{after:#?}");
+
+    // Alone, it has them from its file.
+    cluster.kill_all();
+    cluster.start_node(leader)?;
+    let shows_them = async || {
+        let page = http::get(&cluster.endpoint(leader), "/").await.ok()?.body;
+        (page.contains("Hand-over") && page.contains(&format!("n{id} is back"))).then_some(())
+    };
+    cluster.wait("the page shows the events", shows_them).await
+}

@@ -1,0 +1,122 @@
+//! Merges lists of events: which records mean the same event, which of them counts, and which events stay.
+//!
+//! Invariant: a record is only replaced by a better one, and only dropped for newer ones. So exchanges come to an end.
+
+use std::collections::BTreeMap;
+
+use holdfast_proto::peer::Event;
+use holdfast_proto::peer::event::What;
+use prost::Message as _;
+
+/// How many events of each [`Kind`] stay: more than people read, and about 330 KB with the longest names.
+pub(super) const KEPT_MAX: usize = 20;
+
+/// Events of one kind never push out those of another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Election,
+    Failure,
+    HandOver,
+    Membership,
+    Presence,
+}
+
+/// The events of both lists that stay, newest first.
+pub(super) fn merged(known: &[Event], offered: Vec<Event>) -> Vec<Event> {
+    let mut all = known.to_vec();
+    for event in offered.into_iter().filter(|event| event.what.is_some()) {
+        let is_better =
+            all.iter().filter(|old| is_same(old, &event)).all(|old| rank(&event) < rank(old));
+        if is_better {
+            all.retain(|old| !is_same(old, &event));
+            all.push(event);
+        }
+    }
+    all.sort_by_cached_key(|event| (event.at_unix_ms, event.encode_to_vec()));
+    // Several nodes see the same silence begin and end, each at its own time. The first one counts.
+    let mut last = BTreeMap::new();
+    all.retain(|event| {
+        presence(event).is_none_or(|(id, is_silent)| last.insert(id, is_silent) != Some(is_silent))
+    });
+    all.reverse();
+    trimmed(all)
+}
+
+/// The node of an event that says whether it is silent.
+pub(super) fn presence(event: &Event) -> Option<(u64, bool)> {
+    match event.what.as_ref()? {
+        What::Silent(presence) => Some((presence.node_id, true)),
+        What::Back(presence) => Some((presence.node_id, false)),
+        What::Election(_)
+        | What::FailOver(_)
+        | What::TakeOver(_)
+        | What::Joined(_)
+        | What::Left(_) => None,
+    }
+}
+
+pub(super) fn kind(event: &Event) -> Option<Kind> {
+    Some(match event.what.as_ref()? {
+        What::Election(_) => Kind::Election,
+        What::FailOver(moved) if moved.planned => Kind::HandOver,
+        What::FailOver(_) | What::TakeOver(_) => Kind::Failure,
+        What::Joined(_) | What::Left(_) => Kind::Membership,
+        What::Silent(_) | What::Back(_) => Kind::Presence,
+    })
+}
+
+pub(super) fn is_same(one: &Event, other: &Event) -> bool {
+    let is_same = match (&one.what, &other.what) {
+        (Some(What::Election(a)), Some(What::Election(b))) => a.term == b.term,
+        // A node that started in the middle of a fail-over knows only a part of it.
+        (Some(What::FailOver(a)), Some(What::FailOver(b))) => {
+            (&a.from, a.planned) == (&b.from, b.planned)
+                && a.first_revision <= b.last_revision
+                && b.first_revision <= a.last_revision
+        }
+        (Some(What::TakeOver(a)), Some(What::TakeOver(b))) => {
+            (&a.from, &a.by, a.builds, a.recorded_unix_ms)
+                == (&b.from, &b.by, b.builds, b.recorded_unix_ms)
+        }
+        // An id is never given out again.
+        (Some(What::Joined(a)), Some(What::Joined(b)))
+        | (Some(What::Left(a)), Some(What::Left(b))) => a == b,
+        _ => one == other,
+    };
+    is_same && one.namespace == other.namespace
+}
+
+/// Orders the records of one event, the best first.
+fn rank(event: &Event) -> [u64; 3] {
+    let [first, second] = match &event.what {
+        Some(What::Election(election)) => {
+            [election.leaderless_ms.is_none(), !election.measured_by_leader].map(u64::from)
+        }
+        Some(What::FailOver(moved)) => [moved.sources, moved.last_revision].map(|n| u64::MAX - n),
+        Some(What::TakeOver(taken)) => [taken.took_ms.is_none().into(), 0],
+        Some(What::Joined(_) | What::Left(_) | What::Silent(_) | What::Back(_)) | None => [0, 0],
+    };
+    [first, second, event.at_unix_ms]
+}
+
+/// Keeps [`KEPT_MAX`] of each kind, in their order. The namespace or the node with the most events loses its oldest.
+fn trimmed(newest_first: Vec<Event>) -> Vec<Event> {
+    let mut newer = BTreeMap::new();
+    let mut places: Vec<(usize, usize)> = Vec::new();
+    for (index, event) in newest_first.iter().enumerate() {
+        let subject = (kind(event), &event.namespace, presence(event).map(|(id, _)| id));
+        let count = newer.entry(subject).or_insert(0);
+        places.push((*count, index));
+        *count += 1;
+    }
+    places.sort_unstable();
+    let mut kept = BTreeMap::new();
+    places.retain(|(_, index)| {
+        let count = kept.entry(kind(&newest_first[*index])).or_insert(0);
+        *count += 1;
+        *count <= KEPT_MAX
+    });
+    let stays = |index| places.iter().any(|(_, kept)| *kept == index);
+    let numbered = newest_first.into_iter().enumerate();
+    numbered.filter_map(|(index, event)| stays(index).then_some(event)).collect()
+}

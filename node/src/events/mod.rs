@@ -1,0 +1,122 @@
+//! The last events of the cluster: elections, fail-overs, and nodes that come and go.
+//!
+//! The model: every node notes what it sees, in the entries that it applies ([`masters`]) and in its view of the other
+//! nodes (`health/timeline`). It merges its [`list`] with those of the others whenever that changes, and keeps a
+//! copy in a file. Events are for display only, so they are not in the replicated state.
+//!
+//! Invariants:
+//! - An event that is noted twice, by two nodes or by a replay of the log, is listed once.
+//! - An entry that concerns no master costs one look at each changed key, and takes no lock.
+
+mod list;
+mod masters;
+
+use std::sync::{Mutex, MutexGuard};
+
+use holdfast_machine::{Applied, Fault, State};
+use holdfast_proto::peer::event::What;
+use holdfast_proto::peer::{Event, Presence};
+
+/// The events that one node knows.
+#[derive(Default)]
+pub(crate) struct Events {
+    known: Mutex<Known>,
+    /// Apply waits for this lock, so merges do not hold it.
+    moves: Mutex<masters::Moves>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// Newest first.
+    list: Vec<Event>,
+    version: u64,
+}
+
+impl Events {
+    /// All events, newest first, and their version.
+    pub(crate) fn all(&self) -> (Vec<Event>, u64) {
+        let known = self.current();
+        (known.list.clone(), known.version)
+    }
+
+    /// Rises whenever the events change.
+    pub(crate) fn version(&self) -> u64 {
+        self.current().version
+    }
+
+    pub(crate) fn merge(&self, events: Vec<Event>) {
+        lock(&self.known).merge(events);
+    }
+
+    /// Notes that a node is silent, or that it answers, unless its last event says so.
+    pub(crate) fn note_presence(&self, at_unix_ms: u64, mut presence: Presence, is_silent: bool) {
+        let mut known = lock(&self.known);
+        let last = known.list.iter().find_map(|event| {
+            let (id, was_silent) = list::presence(event)?;
+            (id == presence.node_id).then_some((event.at_unix_ms, was_silent))
+        });
+        let (last_ms, was_silent) = last.unwrap_or_default();
+        if was_silent == is_silent {
+            return;
+        }
+        // The last event may be by a clock that is ahead.
+        let at_unix_ms = at_unix_ms.max(last_ms.saturating_add(1));
+        let what = if is_silent {
+            What::Silent(presence)
+        } else {
+            presence.silent_ms = at_unix_ms - last_ms;
+            What::Back(presence)
+        };
+        known.merge(vec![Event { at_unix_ms, namespace: String::new(), what: Some(what) }]);
+    }
+
+    /// Notes what an entry did to masters. `state` is the state after it, and `wall_ms` reads its time.
+    pub(crate) fn note_entry(
+        &self,
+        applied: &Applied,
+        state: &State,
+        wall_ms: impl Fn() -> u64,
+    ) -> Result<(), Fault> {
+        if applied.changes.iter().any(masters::is_of_source) {
+            lock(&self.moves).note(applied, state, wall_ms())?;
+        }
+        for change in applied.changes.iter().filter(|change| masters::may_be_status(change)) {
+            if let Some(event) = masters::take_over(change, state, &wall_ms)? {
+                lock(&self.moves).add(event);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that a snapshot hides some entries.
+    pub(crate) fn note_gap(&self) {
+        lock(&self.moves).forget_freed();
+    }
+
+    fn current(&self) -> MutexGuard<'_, Known> {
+        let news = lock(&self.moves).news();
+        let mut known = lock(&self.known);
+        known.merge(news);
+        known
+    }
+}
+
+impl Known {
+    fn merge(&mut self, events: Vec<Event>) {
+        if events.is_empty() {
+            return;
+        }
+        let merged = list::merged(&self.list, events);
+        if merged != self.list {
+            self.list = merged;
+            self.version += 1;
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
+}
+
+#[cfg(test)]
+mod tests;
