@@ -61,6 +61,11 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     let leader = cluster.leader().await?;
     let is_sent = async || (cluster.status(leader).await.ok()?.snapshots_sent > 0).then_some(());
     cluster.wait("the leader has counted it", is_sent).await?;
+    // Regression: the leader logged each of its ten attempts a second while the node was down.
+    let log = cluster.log(leader)?;
+    let [sent, installed] =
+        ["a snapshot", "has installed the snapshot"].map(|it| log.matches(it).count());
+    ensure!(sent <= installed + 2, "{log}");
     writer.stop("a node came back from a snapshot").await?;
     report("node back from a snapshot", format!("{:.2} s", took.as_secs_f64()));
 

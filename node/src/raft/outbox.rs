@@ -26,6 +26,7 @@ use super::network::{Peers, Way};
 use super::notices::Notices;
 use super::peer::SnapshotCounters;
 use super::replication::Replication;
+use super::transfers::Stage;
 use super::types::{LogId, Member, Snapshot, TypeConfig, Vote};
 use crate::runtime::{self, LATE_VOTE_MAX, Pace};
 
@@ -192,13 +193,25 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let (began, target, counters) = (runtime::now(), self.target, self.node.counters.clone());
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        counters.sent.fetch_add(1, Ordering::Relaxed);
         let _under_way = counters.transfers.begin(target, index);
         self.node.peers.roster().followed.entries(target, vote.leader_id.term, None);
         let rows = snapshot.snapshot.state().len();
-        tracing::info!(index, rows, "sending n{target} a snapshot");
+        let announce = |stage| {
+            let is_new = counters.transfers.advance(target, vote.leader_id.term, stage);
+            if is_new {
+                counters.sent.fetch_add(1, Ordering::Relaxed);
+                tracing::info!(index, rows, "sending n{target} a snapshot");
+            }
+            is_new
+        };
+        let is_announced = announce(Stage::Asking);
         let send = async {
             self.name_terms(vote, snapshot.meta.last_log_id).await?;
+            if is_announced {
+                counters.transfers.advance(target, vote.leader_id.term, Stage::Sending);
+            } else {
+                announce(Stage::Sending);
+            }
             self.way.install_snapshot(vote, snapshot).await
         };
         let vote = runtime::select! {
@@ -206,6 +219,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
             sent = send => sent,
         };
         let vote = vote.map_err(|cause| Unreachable::new(&AnyError::error(cause)))?;
+        counters.transfers.installed(target);
         tracing::info!(index, took = ?began.elapsed(), "n{target} has installed the snapshot");
         Ok(SnapshotResponse::new(vote))
     }

@@ -18,7 +18,19 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// The transfers of one node.
 #[derive(Clone, Default)]
-pub(crate) struct Transfers(Arc<Mutex<BTreeMap<u64, Transfer>>>);
+pub(crate) struct Transfers {
+    holds: Arc<Mutex<BTreeMap<u64, Transfer>>>,
+    /// For each node that still needs a snapshot: the term, and how far the attempts of that term have come.
+    attempts: Arc<Mutex<BTreeMap<u64, (u64, Stage)>>>,
+}
+
+/// How far an attempt has come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Asking,
+    /// The node has answered.
+    Sending,
+}
 
 #[derive(Clone, Copy)]
 struct Transfer {
@@ -40,6 +52,21 @@ impl Transfers {
         let transfer = Transfer { index, began: runtime::now(), under_way: true };
         self.lock().insert(node, transfer);
         UnderWay { transfers: self.clone(), node }
+    }
+
+    /// Whether an attempt has come further than those before. A node that is down is tried ten times a second.
+    pub(crate) fn advance(&self, node: u64, term: u64, stage: Stage) -> bool {
+        let mut attempts = self.attempts();
+        let is_further = attempts.get(&node).is_none_or(|before| *before < (term, stage));
+        if is_further {
+            attempts.insert(node, (term, stage));
+        }
+        is_further
+    }
+
+    /// Notes that the next snapshot for a node is a new one.
+    pub(crate) fn installed(&self, node: u64) {
+        self.attempts().remove(&node);
     }
 
     /// The index behind which every entry is still needed, if any is.
@@ -85,8 +112,12 @@ impl Transfers {
         self.lock().clear();
     }
 
+    fn attempts(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, Stage)>> {
+        self.attempts.lock().expect("no code panics while it holds this lock")
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Transfer>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        self.holds.lock().expect("no code panics while it holds this lock")
     }
 }
 
