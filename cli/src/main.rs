@@ -7,7 +7,7 @@
 //! file · `value_file` values that people write down · `input`, `lines` and `destination` the files that
 //! users name · `escape` and `shell` names that others chose, to show and to copy ·
 //! `serve`, `settings`, `addresses`, `config_file`, `home`, `log` and `memory` one node · `local` a cluster
-//! on this machine · `bench` how fast one is · `demo` all of it in ten seconds.
+//! on this machine · `ui` its status page in a browser · `bench` how fast one is · `demo` all of it in ten seconds.
 //!
 //! Invariants: stdout carries the answer and stderr everything else; every error has a code, the
 //! code has a section of the runbook and decides the exit code; an answer that is no exits with 1.
@@ -49,6 +49,7 @@ mod shell;
 mod status;
 #[cfg(test)]
 mod testing;
+mod ui;
 mod units;
 mod usage;
 mod value_file;

@@ -164,7 +164,8 @@ fn a_local_cluster_is_started_broken_and_mended() -> anyhow::Result<()> {
     ensure!(lines[3].starts_with("Ready in "), "{}", lines[3]);
     let sentence = ": a write committed on 3 of 3 nodes. One node can fail.";
     ensure!(lines[3].ends_with(sentence), "{}", lines[3]);
-    for (line, verb) in lines[5..].iter().zip(["Look", "Try", "Break", "Stop"]) {
+    ensure!(lines[4].starts_with("Status page: http://127.0.0.1:"), "{}", lines[4]);
+    for (line, verb) in lines[6..].iter().zip(["Look", "Try", "Break", "Stop"]) {
         ensure!(line.trim_start().starts_with(verb) && line.contains("holdfast "), "{line}");
     }
 

@@ -108,14 +108,22 @@ impl Report {
         lines.join("\n")
     }
 
+    /// The address of the status page. Every node serves it; "Break" kills the leader, so this is a follower's.
+    fn page(&self) -> String {
+        let follower = self.nodes.iter().find(|node| node.role == "follower");
+        let node = follower.or(self.nodes.first()).expect("a cluster has a node");
+        format!("http://{}/", node.endpoint)
+    }
+
     fn text(&self) -> String {
         let flag = &self.name_flag;
         let stop = format!("holdfast down{flag}");
         format!(
-            "{head}\n\n  Look    holdfast status --watch{flag}\n  Try     holdfast state set demo \
-             greeting '\"hello\"'{flag}\n  Break   holdfast local kill leader{flag} && holdfast \
-             status{flag}\n  Stop    {stop:<29}(data stays in {data})",
+            "{head}\nStatus page: {page}\n\n  Look    holdfast status --watch{flag}\n  Try     \
+             holdfast state set demo greeting '\"hello\"'{flag}\n  Break   holdfast local kill \
+             leader{flag} && holdfast status{flag}\n  Stop    {stop:<29}(data stays in {data})",
             head = self.head(),
+            page = self.page(),
             data = crate::escape::one_line(&self.data_dir.to_string_lossy()),
         )
     }
@@ -125,6 +133,7 @@ impl Report {
             "schema": "holdfast.up/v1",
             "name": self.name.as_str(),
             "nodes": self.nodes.iter().map(NodeLine::json).collect::<Vec<_>>(),
+            "page": self.page(),
             "ready_ms": millis(self.took),
             "voters": self.voters,
             "can_lose": self.can_lose(),
@@ -169,6 +178,7 @@ mod tests {
   n2  127.0.0.1:7490  pid 4121  leader
   n3  127.0.0.1:7500  pid 4122  follower
 Ready in 1.3 s: a write committed on 3 of 3 nodes. One node can fail.
+Status page: http://127.0.0.1:7480/
 
   Look    holdfast status --watch
   Try     holdfast state set demo greeting '"hello"'
@@ -186,7 +196,8 @@ Ready in 1.3 s: a write committed on 3 of 3 nodes. One node can fail.
             one.json().to_string(),
             "{\"can_lose\":0,\"data_dir\":\"/data\",\"name\":\"default\",\"nodes\":[{\"data_dir\":\
              \"/data/n1\",\"endpoint\":\"127.0.0.1:7480\",\"log\":\"/logs/n1.log\",\"node\":\"n1\",\
-             \"peer\":\"127.0.0.1:7481\",\"pid\":4120,\"role\":\"follower\"}],\"ready_ms\":1310,\
+             \"peer\":\"127.0.0.1:7481\",\"pid\":4120,\"role\":\"follower\"}],\
+             \"page\":\"http://127.0.0.1:7480/\",\"ready_ms\":1310,\
              \"schema\":\"holdfast.up/v1\",\"voters\":1}"
         );
         assert_eq!(

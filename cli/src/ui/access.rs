@@ -1,0 +1,102 @@
+//! Which browser may see the page. Every user of the machine can connect to the proxy.
+//!
+//! The model: a link works once, and gives a browser a secret path and a cookie. A request needs both. The path alone
+//! shows in the address bar and the history. The cookie alone would reach every server on this host, because cookies
+//! ignore ports (RFC 6265, section 8.5); so it is restricted to the path, which those servers do not know.
+//!
+//! Invariant: the link in a browser's arguments, which other users can read, expires after [`ARGUMENT_LIFE`].
+
+use std::time::{Duration, Instant};
+
+use holdfast_proto::secrets::sha256;
+
+/// The beginning of every link's path.
+pub(super) const LINKS: &str = "/open/";
+/// Long enough for a browser to start. After that, the link in the terminal still works.
+const ARGUMENT_LIFE: Duration = Duration::from_secs(20);
+
+pub(super) struct Access {
+    path: String,
+    /// As `name=value`.
+    cookie: String,
+    /// The paths of the links that are still unused.
+    terminal: Option<String>,
+    browser: Option<(String, Instant)>,
+}
+
+/// What a link gives.
+pub(super) struct Pass {
+    /// Where the page is.
+    pub(super) path: String,
+    /// The value of `Set-Cookie`.
+    pub(super) cookie: String,
+}
+
+impl Access {
+    pub(super) fn new() -> Access {
+        let (path, cookie) = (format!("/{}/", secret()), format!("holdfast-ui={}", secret()));
+        Access { path, cookie, terminal: None, browser: None }
+    }
+
+    /// The path of a new link to print; `None` while the last one is unused.
+    pub(super) fn terminal_link(&mut self) -> Option<String> {
+        self.terminal.is_none().then(|| self.terminal.insert(link()).clone())
+    }
+
+    /// The path of a link to start a browser with.
+    pub(super) fn browser_link(&mut self, now: Instant) -> String {
+        self.browser.insert((link(), now + ARGUMENT_LIFE)).0.clone()
+    }
+
+    /// Uses a link up.
+    pub(super) fn redeem(&mut self, path: &str, now: Instant) -> Option<Pass> {
+        let printed = self.terminal.take_if(|link| is_secret(path.as_bytes(), link));
+        let passed = self.browser.take_if(|(link, _)| is_secret(path.as_bytes(), link));
+        // With Strict, a link that is clicked on another site would lead to the page without the cookie.
+        let cookie = format!("{}; Path={}; HttpOnly; SameSite=Lax", self.cookie, self.path);
+        (printed.is_some() || passed.is_some_and(|(_, end)| now <= end))
+            .then(|| Pass { path: self.path.clone(), cookie })
+    }
+
+    pub(super) fn is_page(&self, path: &str) -> bool {
+        is_secret(path.as_bytes(), &self.path)
+    }
+
+    /// Whether the cookie is in these `Cookie` headers, among those of the other servers on this host.
+    pub(super) fn has_cookie<'a>(&self, headers: impl Iterator<Item = &'a [u8]>) -> bool {
+        let mut cookies = headers.flat_map(|header| header.split(|byte| *byte == b';'));
+        cookies.any(|cookie| is_secret(cookie.trim_ascii(), &self.cookie))
+    }
+}
+
+fn link() -> String {
+    format!("{LINKS}{}", secret())
+}
+
+fn secret() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
+/// Compares hashes, so that timing tells nothing about the secret.
+fn is_secret(shown: &[u8], secret: &str) -> bool {
+    sha256(shown) == sha256(secret.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // A4
+    #[test]
+    fn the_link_in_arguments_works_once_and_briefly() {
+        let (mut access, now) = (Access::new(), Instant::now());
+        let (printed, link) = (access.terminal_link().unwrap(), access.browser_link(now));
+        assert!(access.redeem(&link, now + ARGUMENT_LIFE).is_some());
+        assert!(access.redeem(&link, now).is_none());
+        let (link, late) =
+            (access.browser_link(now), now + ARGUMENT_LIFE + Duration::from_millis(1));
+        assert!(access.redeem(&link, late).is_none());
+        assert_eq!(access.terminal_link(), None, "the printed one is unused");
+        assert!(access.redeem(&printed, late).is_some());
+    }
+}
