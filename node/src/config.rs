@@ -1,6 +1,7 @@
 //! What one node is told at its start.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,9 @@ const QUOTA_BYTES_MIN: u64 = 1 << 20;
 
 /// The lowest floor, in bytes: the store's files grow by 8 MiB at a time.
 const DISK_FLOOR_BYTES_MIN: u64 = 64 << 20;
+
+/// The most hosts of `allow_host`. The certificate lists them, and a TLS message has at most 64 KiB.
+const ALLOWED_HOSTS_MAX: usize = 64;
 
 /// How a node comes to its cluster. Needed at the first start only: a directory that belongs to a
 /// cluster goes on in it, whatever this says.
@@ -61,6 +65,8 @@ pub struct Config {
     pub advertise_client: Option<String>,
     /// Where other nodes reach this node, host:port, if not at `peer_addr`.
     pub advertise_peer: Option<String>,
+    /// Further names and addresses under which HTTP clients reach this node, such as a proxy's.
+    pub allow_host: Vec<String>,
     /// The address that other nodes are dialled from; none: the system's choice. For machines with
     /// several, and for whoever has to tell nodes on one machine apart.
     pub peer_source_addr: Option<IpAddr>,
@@ -68,6 +74,8 @@ pub struct Config {
     pub node_id: Option<u64>,
     /// How the node comes to its cluster.
     pub start: Start,
+    /// The seed file. With it, [`Start::Join`] lists all nodes, and an empty node waits for an init or a cluster.
+    pub seed: Option<PathBuf>,
     /// Accept that the data directory was moved: it is not the one that its identity was written in.
     pub moved: bool,
     /// How often the leader shows life, in milliseconds.
@@ -115,9 +123,11 @@ impl Config {
             peer_addr: SocketAddr::new(loopback, PEER_PORT),
             advertise_client: None,
             advertise_peer: None,
+            allow_host: Vec::new(),
             peer_source_addr: None,
             node_id: None,
             start: Start::Existing,
+            seed: None,
             moved: false,
             heartbeat_ms: 50,
             election_min_ms: 150,
@@ -136,6 +146,15 @@ impl Config {
         let invalid = |field, value: String, rule| Err(Invalid { field, value, rule });
         if self.node_id == Some(0) {
             return invalid("node-id", "0".to_owned(), "it must be 1 or more");
+        }
+        if let Some(host) = self.allow_host.iter().find(|host| host_and_port(host).is_none()) {
+            let rule =
+                "it must be an ASCII host name or an IP address, without a scheme or a wildcard";
+            return invalid("allow-host", format!("{host:?}"), rule);
+        }
+        if self.allow_host.len() > ALLOWED_HOSTS_MAX {
+            let value = format!("a list of {} hosts", self.allow_host.len());
+            return invalid("allow-host", value, "the limit is 64");
         }
         if self.heartbeat_ms == 0 {
             return invalid("heartbeat-ms", "0".to_owned(), "it must be 1 or more");
@@ -162,6 +181,17 @@ impl Config {
         Ok(())
     }
 
+    /// The names and addresses of this node, as [`host_and_port`] spells them. Tunnels end on loopback.
+    pub(crate) fn hosts(&self) -> BTreeSet<String> {
+        let named =
+            self.advertise_client.iter().chain(&self.advertise_peer).chain(&self.allow_host);
+        let bound = Some(self.client_addr.ip()).filter(|ip| !ip.is_unspecified());
+        let mut hosts = BTreeSet::from(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+        hosts.extend(named.filter_map(|named| Some(host_and_port(named)?.0)));
+        hosts.extend(bound.map(|ip| ip.to_canonical().to_string()));
+        hosts
+    }
+
     /// Where clients reach this node, given the address that is really listened on.
     pub(crate) fn client_endpoint(&self, bound: SocketAddr) -> String {
         self.advertise_client.clone().unwrap_or_else(|| bound.to_string())
@@ -171,6 +201,31 @@ impl Config {
     pub(crate) fn peer_endpoint(&self, bound: SocketAddr) -> String {
         self.advertise_peer.clone().unwrap_or_else(|| bound.to_string())
     }
+}
+
+/// Splits `HOST` or `HOST:PORT`; `None` if it is neither.
+///
+/// A name is returned in lower case and without a final dot, an IPv6 address without brackets and zone.
+pub(crate) fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
+    if let Ok(ip) = text.parse::<Ipv6Addr>() {
+        return Some((ip.to_string(), None));
+    }
+    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+        Some((host, "")) => (host, None),
+        Some((host, port)) => (host, Some(port.parse().ok()?)),
+        None => (text, None),
+    };
+    if let Some(inner) = host.strip_prefix('[') {
+        let ip: Ipv6Addr = inner.strip_suffix(']')?.split('%').next()?.parse().ok()?;
+        return Some((ip.to_string(), port));
+    }
+    // The lengths are those of RFC 1035, section 2.3.4. Names of containers often have underscores.
+    let is_label = |label: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)
+    };
+    let name = host.strip_suffix('.').unwrap_or(host);
+    (name.len() <= 253 && name.split('.').all(is_label)).then(|| (name.to_ascii_lowercase(), port))
 }
 
 #[cfg(test)]
@@ -194,6 +249,23 @@ mod tests {
         assert_eq!(config.validate(), Ok(()));
         config.election_max_ms = config.election_min_ms;
         assert!(config.validate().is_err());
+    }
+
+    #[test]
+    fn allowed_hosts_are_up_to_64_names_or_addresses() {
+        let is_valid = |host: &str, count| {
+            let allow_host = vec![host.to_owned(); count];
+            Config { allow_host, ..Config::new("/tmp/x") }.validate().is_ok()
+        };
+        let longest = format!("{0}.{0}.{0}.{1}", "a".repeat(63), "a".repeat(61));
+        assert!(is_valid(&longest, 64) && !is_valid(&longest, 65));
+        for good in ["a_b.example:80", "10.0.0.1", "fd00::1", "[fd00::1]:80"] {
+            assert!(is_valid(good, 1), "{good}");
+        }
+        for bad in ["", "*", "*.example", "http://a", "a/b", "é", &"a".repeat(64), &(longest + "a")]
+        {
+            assert!(!is_valid(bad, 1), "{bad}");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The calling end of a TLS connection to a node.
 //!
-//! Certificates carry names, never addresses, so every caller asks for [`CLUSTER_NAME`].
+//! Every caller asks for [`CLUSTER_NAME`], because it may reach a node at any address.
 
 use std::io;
 use std::sync::Arc;

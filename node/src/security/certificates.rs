@@ -1,5 +1,8 @@
-//! Keys and certificates: P-256, valid from 1970 to 9999, with names and never addresses.
+//! Keys and certificates: P-256, valid from 1970 to 9999.
+//!
+//! Holdfast's clients verify the cluster's name. A node's certificate also lists its hosts, for tools such as curl.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use holdfast_machine::trust::Authority;
@@ -29,14 +32,14 @@ pub(crate) fn new_key() -> Vec<u8> {
 
 /// The certificate of a node that has no CA yet. Other nodes look only at its key.
 pub(super) fn self_signed(key: &[u8]) -> io::Result<CertifiedKey> {
-    let certificate = node_params(0).self_signed(&parse(key)?).map_err(io::Error::other)?;
+    let certificate = node_params(0, &BTreeSet::new()).self_signed(&parse(key)?).map_err(io::Error::other)?;
     certified(key, vec![certificate.into()])
 }
 
 /// The certificate of a node, followed by that of the CA, which a joining node compares with its line.
-pub(crate) fn signed(key: &[u8], node_id: u64, authority: &Authority) -> io::Result<CertifiedKey> {
+pub(crate) fn signed(key: &[u8], node_id: u64, hosts: &BTreeSet<String>, authority: &Authority) -> io::Result<CertifiedKey> {
     let issuer = Issuer::new(authority_params(), parse(&authority.key)?);
-    let own = node_params(node_id).signed_by(&parse(key)?, &issuer).map_err(io::Error::other)?;
+    let own = node_params(node_id, hosts).signed_by(&parse(key)?, &issuer).map_err(io::Error::other)?;
     let ca = tls::certificate(&authority.certificate)?;
     verify(own.der(), &ca).map_err(io::Error::other)?;
     certified(key, vec![own.into(), ca])
@@ -84,9 +87,11 @@ fn authority_params() -> CertificateParams {
     params
 }
 
-fn node_params(node_id: u64) -> CertificateParams {
+fn node_params(node_id: u64, hosts: &BTreeSet<String>) -> CertificateParams {
     let name = format!("n{node_id}.{}", tls::CLUSTER_NAME);
-    let mut params = params(&name, vec![name.clone(), tls::CLUSTER_NAME.to_owned()]);
+    let mut names = vec![name.clone(), tls::CLUSTER_NAME.to_owned()];
+    names.extend(hosts.iter().cloned());
+    let mut params = params(&name, names);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -112,9 +117,9 @@ mod tests {
     fn a_fingerprint_outlives_the_ca_and_a_ca_needs_its_own_key() {
         let (key, ours, theirs) = (new_key(), new_authority(), new_authority());
         let ours = Authority { certificate: ours.certificate, key: ours.key };
-        let chain = signed(&key, 2, &ours).unwrap().cert;
+        let chain = signed(&key, 2, &BTreeSet::new(), &ours).unwrap().cert;
         assert_eq!(fingerprint(&chain), fingerprint(&self_signed(&key).unwrap().cert));
         assert!(verify(&chain[0], &tls::certificate(&theirs.certificate).unwrap()).is_err());
-        assert!(signed(&key, 2, &Authority { key: theirs.key, ..ours }).is_err());
+        assert!(signed(&key, 2, &BTreeSet::new(), &Authority { key: theirs.key, ..ours }).is_err());
     }
 }

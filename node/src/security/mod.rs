@@ -20,6 +20,7 @@ use rustls::client::Resumption;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 
+use crate::config::Config;
 use crate::store::{DataDir, DirError, Network, TrustFile};
 use verifier::{OfCalled, OfCaller};
 
@@ -38,8 +39,8 @@ pub(crate) struct Security {
 struct Present {
     trust: TrustFile,
     certificate: Arc<CertifiedKey>,
-    /// The CA that has signed it.
-    authority: Option<Authority>,
+    /// The node that it names, and the CA that has signed it.
+    authority: Option<(u64, Authority)>,
 }
 
 impl Security {
@@ -100,13 +101,22 @@ impl Security {
         Ok(())
     }
 
-    /// Presents a certificate of this CA from now on.
-    pub(crate) fn certify(&self, node_id: u64, authority: Authority) -> io::Result<()> {
+    /// Presents a certificate of this CA from now on. It is not stored, so it has the hosts of this start.
+    pub(crate) fn certify(
+        &self,
+        node_id: u64,
+        config: &Config,
+        authority: Authority,
+    ) -> io::Result<()> {
         let mut present = self.present();
-        if present.authority.as_ref() != Some(&authority) {
-            present.certificate =
-                Arc::new(certificates::signed(&present.trust.key, node_id, &authority)?);
-            present.authority = Some(authority);
+        if present.authority.as_ref().is_none_or(|(id, ca)| (*id, ca) != (node_id, &authority)) {
+            present.certificate = Arc::new(certificates::signed(
+                &present.trust.key,
+                node_id,
+                &config.hosts(),
+                &authority,
+            )?);
+            present.authority = Some((node_id, authority));
         }
         Ok(())
     }
