@@ -3,45 +3,53 @@
 //! Invariant: a file is written before the cluster learns of its token, and stays unless the cluster has certainly
 //! not accepted it. A lost answer therefore never loses a credential.
 
+pub(super) mod format;
+
 use std::path::{Path, PathBuf};
 
 use holdfast_proto::secrets::CredentialFile;
 use holdfast_proto::v1::{self, CredentialRole};
 use serde_json::{Value, json};
 
-use crate::args::{ClientsArgs, ClientsVerb, NewClient, RoleName};
+use crate::args::{ClientsArgs, ClientsVerb, CredentialFormat, NewClient, RoleName};
 use crate::codes::{Code, Exit};
 use crate::connect::Connection;
 use crate::credential;
 use crate::destination::Destination;
 use crate::errors::{Failure, Outcome};
 use crate::output::{Output, table};
-use crate::{input, shell};
+use crate::shell;
 
 pub(crate) async fn run(args: &ClientsArgs, output: Output) -> Outcome<Exit> {
-    let connection = Connection::open(&args.call, output).await?;
-    let trust = connection.client.trust();
+    let connect = async || Connection::open(&args.call, output).await;
     match &args.verb {
-        Some(ClientsVerb::Add(new)) => add(&connection, new, &args.call.namespace, output).await?,
+        Some(ClientsVerb::Add(new)) => {
+            add(&connect().await?, new, &args.call.namespace, output).await?;
+        }
+        Some(ClientsVerb::Convert { source, format, file }) => {
+            convert(source, *format, file.as_deref(), output)?;
+        }
         Some(ClientsVerb::Remove { name }) => {
-            connection.call(trust.remove(name)).await?;
+            let connection = connect().await?;
+            connection.call(connection.client.trust().remove(name)).await?;
             output.answer(
                 &format!("removed {name}"),
                 || json!({ "schema": "holdfast.clients.remove/v1", "name": name }),
             );
         }
         Some(ClientsVerb::Rotate { name, finish: true, .. }) => {
-            connection.call(trust.finish_rotation(name)).await?;
+            let connection = connect().await?;
+            connection.call(connection.client.trust().finish_rotation(name)).await?;
             output.answer(
                 &format!("only the newest file of {name} works now"),
                 || json!({ "schema": "holdfast.clients.rotate.finish/v1", "name": name }),
             );
         }
-        Some(ClientsVerb::Rotate { name, file, .. }) => {
-            let path = file.clone().unwrap_or_else(|| file_name(&format!("{name}.new")));
-            rotate(&connection, name, &path, output).await?;
+        Some(ClientsVerb::Rotate { name, format, file, .. }) => {
+            let path = file.clone().unwrap_or_else(|| format.file_name(&format!("{name}.new")));
+            rotate(&connect().await?, name, *format, &path, output).await?;
         }
-        Some(ClientsVerb::List) | None => list(&connection, output).await?,
+        Some(ClientsVerb::List) | None => list(&connect().await?, output).await?,
     }
     Ok(Exit::Done)
 }
@@ -64,23 +72,30 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-async fn rotate(connection: &Connection, name: &str, path: &Path, output: Output) -> Outcome<()> {
+async fn rotate(
+    connection: &Connection,
+    name: &str,
+    format: CredentialFormat,
+    path: &Path,
+    output: Output,
+) -> Outcome<()> {
     let trust = connection.client.trust();
     let (ca, all) = (&own()?.ca, connection.call(trust.list()).await?.credentials);
     let credential = all.iter().find(|credential| credential.name == name).ok_or_else(|| {
         Failure::new(Code::Absent, "the cluster has no credential of this name")
             .help("list them: holdfast clients list")
     })?;
+    check_format(credential, format)?;
     let file = file_of(credential, endpoints(connection).await?, ca);
-    let rotated = connection.call(trust.rotate(name, &file.token));
-    let destination = issue(&file, path, output, rotated).await?;
+    let written = format.write(&file, path, output)?;
+    let rotated = connection.call(trust.rotate(name, &file.token)).await;
+    rotated.map_err(|failure| written.take_back(failure))?;
     let wrote = format!(
         "Wrote {}. The old file of {name} works as well. Replace it wherever it is used.",
-        spelt(path)
+        written.place()
     );
-    destination.answer(output, [wrote, String::new(), format!("  Then    {}", finish_line(name))], || {
-        json!({ "schema": "holdfast.clients.rotate/v1", "name": name, "file": path.to_string_lossy() })
-    });
+    let lines = vec![wrote, String::new(), format!("  Then    {}", finish_line(name))];
+    written.answer(output, lines, json!({ "schema": "holdfast.clients.rotate/v1", "name": name }));
     Ok(())
 }
 
@@ -95,50 +110,46 @@ async fn add(
     output: Output,
 ) -> Outcome<()> {
     let credential = credential_of(new, namespaces)?;
+    check_format(&credential, new.format)?;
     let file = file_of(&credential, endpoints(connection).await?, &own()?.ca);
-    let path = new.file.clone().unwrap_or_else(|| file_name(&new.name));
+    let path = new.file.clone().unwrap_or_else(|| new.format.file_name(&new.name));
+    let written = new.format.write(&file, &path, output)?;
     let trust = connection.client.trust();
-    let added = connection.call(trust.add(credential.clone(), &file.token));
-    let destination = issue(&file, &path, output, added).await?;
-    let line = format!(
-        "added {} ({}); its credential is in {}",
-        new.name,
-        role(&credential),
-        spelt(&path)
-    );
-    destination.answer(output, [line], || {
-        let mut json = row(&credential);
-        json["schema"] = json!("holdfast.clients.add/v1");
-        json["file"] = json!(path.to_string_lossy());
-        json
-    });
+    let added = connection.call(trust.add(credential.clone(), &file.token)).await;
+    added.map_err(|failure| written.take_back(failure))?;
+    let (name, role, place) = (&new.name, role(&credential), written.place());
+    let mut lines = vec![format!("added {name} ({role}); its credential is in {place}")];
+    lines.extend(written.hints(&file));
+    let mut json = row(&credential);
+    json["schema"] = json!("holdfast.clients.add/v1");
+    written.answer(output, lines, json);
     Ok(())
 }
 
-/// Writes a credential, and then makes the call that tells the cluster of it.
-async fn issue<T>(
-    file: &CredentialFile,
-    path: &Path,
+fn convert(
+    source: &Path,
+    format: CredentialFormat,
+    path: Option<&Path>,
     output: Output,
-    call: impl Future<Output = Outcome<T>>,
-) -> Outcome<Destination> {
-    let destination = Destination::for_secret(path, output)?;
-    match destination.file() {
-        Some(_) => write_new(file, path)?,
-        None => destination.write(&content(file))?,
-    }
-    let Err(failure) = call.await else { return Ok(destination) };
-    Err(match (destination.file(), failure.code) {
-        (Some(_), _) => take_back(failure, &[path]),
-        (None, Code::OutcomeUnknown) => {
-            failure.help("keep what was written, and try it: holdfast status --credential FILE")
-        }
-        (None, _) => failure.and_help("discard the credential that was written; it does not work"),
-    })
+) -> Outcome<()> {
+    credential::choose(Some(source))?;
+    let file = own()?;
+    let path = path.map_or_else(|| format.file_name(&file.name), Path::to_owned);
+    let written = format.write(file, &path, output)?;
+    let mut lines = vec![format!("Wrote {}. It has the same token.", written.place())];
+    lines.extend(written.hints(file));
+    let json = json!({ "schema": "holdfast.clients.convert/v1", "name": file.name });
+    written.answer(output, lines, json);
+    Ok(())
 }
 
-fn spelt(path: &Path) -> String {
-    if input::is_dash(path) { "stdout".to_owned() } else { shell::path(path) }
+fn check_format(credential: &v1::Credential, format: CredentialFormat) -> Outcome<()> {
+    let is_client = matches!(credential.role(), CredentialRole::Client | CredentialRole::ReadOnly);
+    if is_client && format == CredentialFormat::Prometheus {
+        return Err(Failure::new(Code::Usage, "a client may not read /metrics")
+            .help("add a monitor: holdfast clients add metrics --format prometheus"));
+    }
+    Ok(())
 }
 
 fn credential_of(new: &NewClient, namespaces: &str) -> Outcome<v1::Credential> {
@@ -186,22 +197,13 @@ pub(super) async fn endpoints(connection: &Connection) -> Outcome<Vec<String>> {
     Ok(connection.endpoints_of(&connection.call(connection.client.cluster().members()).await?))
 }
 
-/// A name never leads to another directory, even before the cluster has checked it.
 pub(super) fn file_name(name: &str) -> PathBuf {
-    format!("{}.credential", name.replace('/', "_")).into()
+    CredentialFormat::Holdfast.file_name(name)
 }
 
 pub(super) fn write_new(file: &CredentialFile, path: &Path) -> Outcome<()> {
-    if path.symlink_metadata().is_ok() {
-        return Err(Failure::new(Code::LocalFiles, format!("{} already exists", path.display()))
-            .help("move it away, or name another place; a credential file is never overwritten"));
-    }
-    Destination::regular(path)?.write(&content(file))
-}
-
-fn content(file: &CredentialFile) -> Vec<u8> {
-    let text = serde_json::to_string_pretty(file).expect("a credential has only texts");
-    (text + "\n").into_bytes()
+    format::refuse_existing(path)?;
+    Destination::regular(path)?.write(&format::holdfast(file))
 }
 
 /// Removes the files of a change that has certainly failed.
@@ -214,10 +216,7 @@ pub(super) fn take_back(failure: Failure, paths: &[impl AsRef<Path>]) -> Failure
             "keep what was written, and try it: holdfast status --credential {file}"
         ));
     }
-    for path in paths {
-        // One that stays is useless, and the next attempt names it.
-        let _useless = std::fs::remove_file(path);
-    }
+    format::remove(paths);
     failure
 }
 

@@ -1,0 +1,201 @@
+//! A credential as the configuration of the program that uses it.
+//!
+//! curl and older releases of Prometheus read a CA only from a separate file, so `NAME.ca.pem` is written too.
+//!
+//! Invariants: the token is only in the configuration, and no file is overwritten.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use holdfast_proto::secrets::CredentialFile;
+use holdfast_proto::tls::CLUSTER_NAME;
+use serde_json::{Value, json};
+
+use crate::args::CredentialFormat;
+use crate::codes::Code;
+use crate::destination::Destination;
+use crate::errors::{Failure, Outcome};
+use crate::output::Output;
+use crate::{input, shell};
+
+/// A credential that has been written.
+pub(super) struct Written {
+    format: CredentialFormat,
+    destination: Destination,
+    /// The file of the CA, for formats that need one.
+    ca: Option<PathBuf>,
+    /// The files that did not exist before.
+    created: Vec<PathBuf>,
+}
+
+impl CredentialFormat {
+    /// A name never leads to another directory, even before the cluster has checked it.
+    pub(super) fn file_name(self, name: &str) -> PathBuf {
+        let extension = match self {
+            CredentialFormat::Holdfast => "credential",
+            CredentialFormat::Curl => "curl",
+            CredentialFormat::Prometheus => "prometheus.yml",
+        };
+        format!("{}.{extension}", name.replace('/', "_")).into()
+    }
+
+    /// Writes a credential to `path`. The CA goes beside it, or for a stream into the working directory.
+    pub(super) fn write(
+        self,
+        file: &CredentialFile,
+        path: &Path,
+        output: Output,
+    ) -> Outcome<Written> {
+        let destination = Destination::for_secret(path, output)?;
+        if destination.file().is_some() {
+            refuse_existing(path)?;
+        }
+        let ca_name = format!("{}.ca.pem", file.name.replace('/', "_"));
+        let dir = destination.file().and_then(Path::parent).unwrap_or(Path::new(""));
+        let ca = dir.join(&ca_name);
+        let ca = std::path::absolute(&ca).map_err(|error| Failure::file("find", &ca, &error))?;
+        let (content, ca) = match self {
+            CredentialFormat::Holdfast => (holdfast(file), None),
+            CredentialFormat::Curl => (curl(file, &ca), Some(ca)),
+            CredentialFormat::Prometheus => (prometheus(file, &ca_name), Some(ca)),
+        };
+        let mut created = Vec::new();
+        // After a rotation, it is already there.
+        if let Some(ca) = &ca
+            && !(ca.is_file() && std::fs::read(ca).is_ok_and(|found| found == file.ca.as_bytes()))
+        {
+            refuse_existing(ca)?;
+            Destination::regular(ca)?.write(file.ca.as_bytes())?;
+            created.push(ca.clone());
+        }
+        destination.write(&content).inspect_err(|_| remove(&created))?;
+        created.extend(destination.file().map(Path::to_owned));
+        Ok(Written { format: self, destination, ca, created })
+    }
+}
+
+impl Written {
+    /// The file, for people.
+    pub(super) fn place(&self) -> String {
+        let path = self.destination.path();
+        if input::is_dash(path) { "stdout".to_owned() } else { shell::path(path) }
+    }
+
+    /// Removes the files if the cluster has certainly not accepted the credential.
+    pub(super) fn take_back(&self, failure: Failure) -> Failure {
+        if failure.code == Code::OutcomeUnknown {
+            return failure.help(match self.format {
+                CredentialFormat::Holdfast => format!(
+                    "keep what was written, and try it: holdfast status --credential {}",
+                    self.word()
+                ),
+                CredentialFormat::Curl | CredentialFormat::Prometheus => {
+                    "keep what was written, and try it".to_owned()
+                }
+            });
+        }
+        remove(&self.created);
+        match self.destination.file() {
+            Some(_) => failure,
+            None => failure.and_help("discard the credential that was written; it does not work"),
+        }
+    }
+
+    /// How to use the file, as lines of an answer.
+    pub(super) fn hints(&self, file: &CredentialFile) -> Vec<String> {
+        let Some(ca) = self.ca.as_deref().map(shell::path) else { return Vec::new() };
+        let next = match self.format {
+            CredentialFormat::Curl => {
+                let endpoint = file.endpoints.first().map_or("HOST:PORT", String::as_str);
+                let url = shell::word(&format!("https://{endpoint}/v1/status"));
+                format!("  Try     curl -K {} {url}", self.word())
+            }
+            CredentialFormat::Prometheus | CredentialFormat::Holdfast => {
+                "  Next    add its job to prometheus.yml, put the CA beside that, and let Prometheus read both"
+                    .to_owned()
+            }
+        };
+        vec![String::new(), format!("  CA      {ca}"), next]
+    }
+
+    /// Prints the answer of the command. Its JSON also names the files.
+    pub(super) fn answer(&self, output: Output, lines: Vec<String>, mut json: Value) {
+        json["file"] = json!(self.destination.path().to_string_lossy());
+        if let Some(ca) = &self.ca {
+            json["ca_file"] = json!(ca.to_string_lossy());
+        }
+        self.destination.answer(output, lines, || json);
+    }
+
+    /// The file, in a line for copying.
+    fn word(&self) -> String {
+        self.destination.file().map_or_else(|| "FILE".to_owned(), |_| self.place())
+    }
+}
+
+pub(crate) fn refuse_existing(path: &Path) -> Outcome<()> {
+    if path.symlink_metadata().is_ok() {
+        return Err(Failure::new(Code::LocalFiles, format!("{} already exists", path.display()))
+            .help("move it away, or name another place; a credential file is never overwritten"));
+    }
+    Ok(())
+}
+
+pub(super) fn remove(paths: &[impl AsRef<Path>]) {
+    for path in paths {
+        // One that stays is useless, and the next attempt names it.
+        let _useless = std::fs::remove_file(path);
+    }
+}
+
+pub(super) fn holdfast(file: &CredentialFile) -> Vec<u8> {
+    let text = serde_json::to_string_pretty(file).expect("a credential has only texts");
+    (text + "\n").into_bytes()
+}
+
+/// curl looks for a relative path in its working directory, so that of the CA is absolute.
+fn curl(file: &CredentialFile, ca: &Path) -> Vec<u8> {
+    let mut text = format!(
+        "# A secret credential for Holdfast: curl -K FILE https://HOST:PORT/v1/status\n\
+         header = \"Authorization: Bearer {}\"\n\
+         # Never send the token in plain text.\n\
+         proto = \"=https\"\n\
+         proto-default = \"https\"\n\
+         # If you move the CA, correct its path.\n\
+         cacert = \"",
+        String::from(file.token.clone())
+    )
+    .into_bytes();
+    for byte in ca.as_os_str().as_bytes() {
+        match byte {
+            b'\\' | b'"' => text.extend([b'\\', *byte]),
+            b'\n' => text.extend(b"\\n"),
+            b'\r' => text.extend(b"\\r"),
+            _ => text.push(*byte),
+        }
+    }
+    text.extend(b"\"\n");
+    text
+}
+
+/// Prometheus looks for a relative path beside its configuration. The cluster's name fits nodes of every release.
+fn prometheus(file: &CredentialFile, ca_name: &str) -> Vec<u8> {
+    // JSON is YAML.
+    let (token, ca, targets) = (json!(file.token), json!(ca_name), json!(file.endpoints));
+    format!(
+        "# Scrapes a Holdfast cluster. This file is secret, and the CA belongs beside it.
+scrape_configs:
+  - job_name: holdfast
+    scrape_interval: 15s
+    scheme: https
+    tls_config:
+      ca_file: {ca}
+      server_name: {CLUSTER_NAME}
+    authorization:
+      credentials: {token}
+    static_configs:
+      - targets: {targets}
+"
+    )
+    .into_bytes()
+}
