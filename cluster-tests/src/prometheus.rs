@@ -42,7 +42,7 @@ impl Prometheus {
     /// # Errors
     /// With the end of its log, if that does not happen within [`HANG`].
     pub async fn start(program: &Path, endpoints: &[String]) -> anyhow::Result<Prometheus> {
-        let (dir, port) = (tempfile::tempdir()?, ports::reserve(1)?.remove(0));
+        let dir = tempfile::tempdir()?;
         let shorten = |line: &str| match line.split_once("for: ") {
             Some((indent, _)) if indent.trim().is_empty() => format!("{indent}for: {EVERY}\n"),
             Some(_) | None => format!("{line}\n"),
@@ -55,9 +55,24 @@ impl Prometheus {
             "rule_files": ["alerts.yml"],
             "scrape_configs": [{ "job_name": "holdfast", "static_configs": [{ "targets": endpoints }] }],
         });
-        std::fs::write(dir.path().join("config.yml"), config.to_string())?;
+        let path = dir.path().join("config.yml");
+        std::fs::write(&path, config.to_string())?;
+        // Prometheus reads both files only at its start.
+        Self::start_with(program, &path, endpoints.len()).await
+    }
+
+    /// Starts the program with a configuration file, and waits until it has scraped so many nodes.
+    ///
+    /// # Errors
+    /// As [`Prometheus::start`].
+    pub async fn start_with(
+        program: &Path,
+        config: &Path,
+        nodes: usize,
+    ) -> anyhow::Result<Prometheus> {
+        let (dir, port) = (tempfile::tempdir()?, ports::reserve(1)?.remove(0));
         let args = vec![
-            format!("--config.file={}", dir.path().join("config.yml").display()),
+            format!("--config.file={}", config.display()),
             format!("--storage.tsdb.path={}", dir.path().join("data").display()),
             format!("--web.listen-address={}", port.address()),
         ];
@@ -66,7 +81,7 @@ impl Prometheus {
         process.start()?;
         let has_all = async || {
             let ready = ask(&port, "query?query=holdfast_ready").await.ok()?;
-            (ready["result"].as_array()?.len() == endpoints.len()).then_some(())
+            (ready["result"].as_array()?.len() == nodes).then_some(())
         };
         let scraped = wait_for("Prometheus scrapes all nodes", HANG, has_all).await;
         scraped.with_context(|| process.tail(20))?;

@@ -1,0 +1,205 @@
+//! The commands, the script and the HAProxy backend of docs/http.md do what it says. // H1
+
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::Child;
+
+use anyhow::{Context as _, ensure};
+use holdfast_cluster_tests::{Cluster, NodeProcess, skip};
+
+use super::{Caller, doc, routes, run, secured, shell};
+
+const PRINTS: &str = "#=> ";
+const HAPROXY: &str = "/usr/sbin/haproxy";
+
+/// The blocks of the manual in a language.
+fn blocks(language: &str) -> anyhow::Result<Vec<String>> {
+    let (page, mark) = (doc("http.md")?, format!("```{language}\n"));
+    let blocks = page.split(&mark).skip(1).filter_map(|block| block.split("```").next());
+    Ok(blocks.map(str::to_owned).collect())
+}
+
+#[test]
+fn it_shows_every_route() -> anyhow::Result<()> {
+    let text = blocks("sh")?.concat();
+    for (method, path) in routes()? {
+        let shows = |line: &str| {
+            let used = line.split_once("-X ").and_then(|(_, rest)| rest.split(' ').next());
+            line.contains("curl ")
+                && used.unwrap_or("GET") == method
+                && ['?', '"'].iter().any(|end| line.contains(&format!("$URL{path}{end}")))
+        };
+        ensure!(text.lines().any(shows), "docs/http.md lacks {method} {path}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn it_holds_on_a_plain_cluster() -> anyhow::Result<()> {
+    follow(Cluster::start_three().await?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn it_holds_on_a_secured_cluster() -> anyhow::Result<()> {
+    follow(secured(1).await?).await
+}
+
+async fn follow(cluster: Cluster) -> anyhow::Result<()> {
+    if !PathBuf::from(HAPROXY).is_file() {
+        return skip("haproxy is missing");
+    }
+    // A follower, if there is one.
+    let node = cluster.size() - 1;
+    let caller = Caller::of(&cluster, node);
+    cluster.succeed(&["changesource", "claim", "git-main", "--as", "master-a"])?;
+    commands(&cluster, &caller)?;
+    haproxy(&cluster, &caller).await?;
+    script(&cluster, &caller).await?;
+    cluster.finish().await
+}
+
+/// Runs all commands in one shell, and compares what they print.
+fn commands(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
+    let mut blocks = blocks("sh")?;
+    blocks.retain(|block| !block.starts_with("#!"));
+    blocks.retain(|block| caller.ca.is_some() || !block.contains("clients add"));
+    let text = blocks.concat().replace("127.0.0.1:7480", &caller.endpoint);
+    let mark = |line| if str::starts_with(line, PRINTS) { "printf '\\0'" } else { line };
+    let script: Vec<&str> = text.lines().map(mark).chain(["wait"]).collect();
+    let output = run(cluster, &script.join("\n"))?;
+    let expected: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix(PRINTS)).collect();
+    let printed: Vec<&str> = output.split_terminator('\0').collect();
+    ensure!(printed.len() == expected.len(), "{printed:#?}");
+    for (printed, expected) in printed.iter().zip(expected) {
+        let last = printed.lines().last().unwrap_or_default();
+        // The verdict on a busy machine may be another one for a moment.
+        let expected = expected.replace("\"healthy\"", "…");
+        ensure!(fits(last, &expected), "printed {printed}, not {expected}");
+    }
+    let fetched = std::fs::read_to_string(cluster.dir().join("openapi.json"))?;
+    ensure!(fetched == doc("openapi.json")?, "the node serves another OpenAPI file");
+    Ok(())
+}
+
+/// `…` in the pattern stands for any text.
+fn fits(text: &str, pattern: &str) -> bool {
+    let Some((first, pattern)) = pattern.split_once('…') else { return text == pattern };
+    let Some(text) = text.strip_prefix(first) else { return false };
+    text.char_indices().any(|(at, _)| fits(&text[at..], pattern))
+}
+
+async fn haproxy(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
+    let [backend, secured] = &blocks("haproxy")?[..] else { anyhow::bail!("not two blocks") };
+    let (dir, (_, port)) = (cluster.dir(), caller.endpoint.rsplit_once(':').context("a port")?);
+    let mut lines: Vec<&str> = backend.lines().collect();
+    if caller.ca.is_some() {
+        lines.splice(2..4, secured.lines());
+    }
+    let backend = (lines.join("\n").replace("port 7480", &format!("port {port}")))
+        .replace("10.0.0.1:5432", &caller.endpoint)
+        .replace("10.0.0.2:5432", &caller.endpoint)
+        .replace("inter 2s", "inter 300ms")
+        .replace("TOKEN", caller.token.as_deref().unwrap_or_default())
+        .replace("ci.ca.pem", &dir.join("ci.ca.pem").to_string_lossy());
+    let (config, socket) = (dir.join("haproxy.cfg"), dir.join("haproxy.sock"));
+    let head = format!("global\n maxconn 10\n nbthread 1\n stats socket {}\n", socket.display());
+    let defaults = "defaults\n timeout connect 60s\n timeout server 60s\n timeout check 60s\n";
+    std::fs::write(&config, format!("{head}{defaults}{backend}\n"))?;
+    let args = vec!["-f".to_owned(), config.display().to_string()];
+    let mut process = NodeProcess::new(args, Vec::new(), &dir.join("haproxy.log"))?;
+    process.set_program(HAPROXY.into());
+    process.start()?;
+    for (holder, other) in [("a", "b"), ("b", "a")] {
+        let taken = caller.ask(&format!("POST /v1/lock?name=db&ttl=1h&label={holder}"), &[], "")?;
+        let fence = taken.header("holdfast-fence").with_context(|| format!("{taken:?}"))?;
+        let follows = async || {
+            let (mut stream, mut table) = (UnixStream::connect(&socket).ok()?, String::new());
+            stream.write_all(b"show stat\n").ok()?;
+            stream.read_to_string(&mut table).ok()?;
+            let has = |server: &str, state: &str, check: &str| {
+                let row = table.lines().find(|row| row.starts_with(&format!("db,{server},")));
+                row.is_some_and(|row| row.contains(state) && row.contains(check))
+            };
+            (has(holder, ",UP,", "L7OK,200") && has(other, ",DOWN,", "L7STS,503")).then_some(())
+        };
+        cluster
+            .wait("HAProxy follows the lock", follows)
+            .await
+            .with_context(|| process.tail(20))?;
+        let released = caller.ask(&format!("DELETE /v1/lock?name=db&fence={fence}"), &[], "")?;
+        ensure!(released.status == 200, "{released:?}");
+    }
+    Ok(())
+}
+
+/// A run of the script. Dropping it ends the script.
+struct Holder(Child);
+
+impl Holder {
+    fn start(cluster: &Cluster, caller: &Caller, command: &str) -> anyhow::Result<Holder> {
+        let mut shell = shell(cluster)?;
+        let scheme = if caller.ca.is_some() { "https" } else { "http" };
+        shell.env("URL", format!("{scheme}://{}", caller.endpoint));
+        shell.envs(caller.ca.as_ref().map(|_| ("CURL_CONFIG", "ci.curl")));
+        Ok(Holder(shell.args(["with-lock", "a b&c", "sh", "-c", command]).spawn()?))
+    }
+
+    fn terminate(&self) -> anyhow::Result<()> {
+        let pid = rustix::process::Pid::from_child(&self.0);
+        Ok(rustix::process::kill_process(pid, rustix::process::Signal::TERM)?)
+    }
+
+    async fn status(&mut self, cluster: &Cluster) -> anyhow::Result<Option<i32>> {
+        let ended = || std::future::ready(self.0.try_wait().ok().flatten());
+        Ok(cluster.wait("the script ends", ended).await?.code())
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        if self.0.try_wait().is_ok_and(|ended| ended.is_none()) && self.terminate().is_ok() {
+            let _ended = self.0.wait();
+        }
+    }
+}
+
+/// One holder loses the lock, the next one is told to stop, and the last one finishes.
+async fn script(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
+    let script = blocks("sh")?.into_iter().find(|it| it.starts_with("#!")).context("a script")?;
+    ensure!(script.lines().count() <= 10, "the script has more than ten lines");
+    std::fs::write(cluster.dir().join("with-lock"), script)?;
+    let work = |file| format!("sleep 600 & echo $HOLDFAST_FENCE $! >{file}; wait");
+    let working = async |file: &str| {
+        let text = std::fs::read_to_string(cluster.dir().join(file)).ok()?;
+        let (fence, pid) = text.strip_suffix('\n')?.split_once(' ')?;
+        Some((fence.to_owned(), pid.to_owned()))
+    };
+    let is_gone = async |pid: &str| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        (!stat.contains("(sleep)") || stat.contains(") Z ")).then_some(())
+    };
+    let lock = |method: &str, more: &str| {
+        caller.ask(&format!("{method} /v1/lock?name=a+b%26c{more}"), &[], "")
+    };
+
+    let mut first = Holder::start(cluster, caller, &work("first"))?;
+    let (fence, pid) = cluster.wait("the first one works", || working("first")).await?;
+    let mut second = Holder::start(cluster, caller, &work("second"))?;
+    let waits = async || (!lock("GET", "").ok()?.body.contains("\"waiters\":[]")).then_some(());
+    cluster.wait("the second one waits", waits).await?;
+    ensure!(working("second").await.is_none(), "both work");
+    ensure!(lock("DELETE", &format!("&fence={fence}"))?.status == 200);
+    assert_eq!(first.status(cluster).await?, Some(22));
+    cluster.wait("the first one's child is killed", || is_gone(&pid)).await?;
+
+    let (_, pid) = cluster.wait("the second one works", || working("second")).await?;
+    second.terminate()?;
+    assert_eq!(second.status(cluster).await?, Some(1));
+    cluster.wait("the second one's child is killed", || is_gone(&pid)).await?;
+    assert_eq!(lock("GET", "")?.status, 404);
+
+    assert_eq!(Holder::start(cluster, caller, "exit 3")?.status(cluster).await?, Some(3));
+    assert_eq!(lock("GET", "")?.status, 404);
+    Ok(())
+}

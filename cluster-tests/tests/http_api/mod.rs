@@ -1,0 +1,163 @@
+//! `/v1` as its users meet it: through curl, a shell, HAProxy and Prometheus, and with bad input. // H1 H2
+
+mod bad_input;
+mod faults;
+mod manual;
+mod roles;
+mod tools;
+mod waiting;
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use holdfast_cluster_tests::{Cluster, HANG, Options, PATIENCE, holdfast};
+use holdfast_proto::tls;
+use serde_json::Value;
+
+async fn secured(size: usize) -> anyhow::Result<Cluster> {
+    Cluster::start(size, Options { secured: true, ..Options::default() }).await
+}
+
+fn doc(name: &str) -> anyhow::Result<String> {
+    Ok(std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name))?)
+}
+
+/// The method and path of each operation in the OpenAPI file, apart from HEAD and OPTIONS.
+fn routes() -> anyhow::Result<BTreeSet<(String, String)>> {
+    let file: Value = serde_json::from_str(&doc("openapi.json")?)?;
+    let mut routes = BTreeSet::new();
+    for (path, item) in file["paths"].as_object().context("paths")? {
+        let methods = ["get", "put", "post", "delete", "patch"].into_iter();
+        let methods = methods.filter(|method| item.get(method).is_some());
+        routes.extend(methods.map(|method| (method.to_uppercase(), path.clone())));
+    }
+    ensure!(routes.contains(&("PUT".to_owned(), "/v1/state".to_owned())), "{routes:?}");
+    Ok(routes)
+}
+
+/// `sh` in the directory of a cluster, in which `holdfast` is an admin of that cluster.
+fn shell(cluster: &Cluster) -> anyhow::Result<Command> {
+    let program = holdfast()?;
+    let beside = program.parent().context("a directory")?.display();
+    let credential = cluster.credential().map(|it| it.path().to_owned()).unwrap_or_default();
+    let mut shell = Command::new("sh");
+    shell.current_dir(cluster.dir()).stdin(Stdio::null()).env_clear().envs([PATIENCE]);
+    shell.env("PATH", format!("{beside}:{}", std::env::var("PATH")?));
+    shell.env("HOME", cluster.dir()).env("HOLDFAST_CREDENTIAL", credential);
+    shell.env("HOLDFAST_ENDPOINTS", cluster.endpoints().join(","));
+    Ok(shell)
+}
+
+/// Runs commands that must all succeed, and returns their output.
+fn run(cluster: &Cluster, script: &str) -> anyhow::Result<String> {
+    let output = shell(cluster)?.args(["-ec", script]).output()?;
+    let (out, err) = (String::from_utf8(output.stdout)?, String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "{script}\n{}\n{out}\n{err}", output.status);
+    Ok(out)
+}
+
+/// Sends requests exactly as they are written, each on a new connection.
+#[derive(Clone)]
+struct Caller {
+    endpoint: String,
+    /// `None` for plain text.
+    ca: Option<String>,
+    token: Option<String>,
+}
+
+#[derive(Debug)]
+struct Answer {
+    status: u16,
+    /// In lower case.
+    head: String,
+    body: String,
+}
+
+impl Caller {
+    /// With the credential of the cluster, if it has one.
+    fn of(cluster: &Cluster, index: usize) -> Caller {
+        let file = cluster.credential().map(|it| it.file().clone());
+        let (ca, token) = file.map(|file| (file.ca, file.token.into())).unzip();
+        Caller { endpoint: cluster.endpoint(index), ca, token }
+    }
+
+    /// `line` is a method and a target.
+    fn ask(&self, line: &str, headers: &[&str], body: &str) -> anyhow::Result<Answer> {
+        let mut head = format!("{line} HTTP/1.1\r\nConnection: close\r\n");
+        let mut add = |name: &str, value: String| {
+            if !headers.iter().any(|header| header.starts_with(name)) {
+                head += &format!("{name}: {value}\r\n");
+            }
+        };
+        add("Host", self.endpoint.clone());
+        add("Content-Length", body.len().to_string());
+        self.token.iter().for_each(|token| add("Authorization", format!("Bearer {token}")));
+        head.extend(headers.iter().map(|header| format!("{header}\r\n")));
+        self.send(&format!("{head}\r\n{body}")).with_context(|| format!("{line:.200} {headers:?}"))
+    }
+
+    fn send(&self, request: &str) -> anyhow::Result<Answer> {
+        let stream = TcpStream::connect(&self.endpoint)?;
+        stream.set_read_timeout(Some(HANG))?;
+        stream.set_nodelay(true)?;
+        let bytes = match &self.ca {
+            None => exchange(stream, request),
+            Some(ca) => {
+                let (config, name) = (Arc::new(tls::trusting(ca)?), "localhost".try_into()?);
+                let connection = rustls::ClientConnection::new(config, name)?;
+                exchange(rustls::StreamOwned::new(connection, stream), request)
+            }
+        }?;
+        let text = String::from_utf8_lossy(&bytes);
+        let (head, body) = text.split_once("\r\n\r\n").context("no end of the headers")?;
+        let status = head.split(' ').nth(1).context("no status")?.parse()?;
+        Ok(Answer { status, head: head.to_lowercase(), body: body.to_owned() })
+    }
+
+    /// The revision of the cluster, which every change raises.
+    fn revision(&self) -> anyhow::Result<String> {
+        let answer = self.ask("GET /v1/locks?timeout=1m", &[], "")?;
+        Ok(answer.header("holdfast-revision").with_context(|| format!("{answer:?}"))?.to_owned())
+    }
+}
+
+/// A node may answer and close before it has read the whole request, which is no error here.
+fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>> {
+    let (sent, mut bytes) = (stream.write_all(request.as_bytes()), Vec::new());
+    let read = stream.read_to_end(&mut bytes);
+    if bytes.is_empty() {
+        sent.and(read)?;
+    }
+    Ok(bytes)
+}
+
+impl Answer {
+    fn header(&self, name: &str) -> Option<&str> {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+
+    /// Checks that this is a complete error, of a request that was not applied. Returns its code.
+    fn refusal(&self, status: u16) -> anyhow::Result<String> {
+        ensure!(self.status == status, "not {status}: {self:?}");
+        let error: Value = serde_json::from_str(&self.body).with_context(|| format!("{self:?}"))?;
+        let has = |field: &str| error[field].as_str().is_some_and(|text| !text.is_empty());
+        ensure!(has("cause") && has("help") && error["applied"] == "no", "{self:?}");
+        self.is_protected()?;
+        Ok(error["code"].as_str().context("a code")?.to_owned())
+    }
+
+    fn is_protected(&self) -> anyhow::Result<()> {
+        let is_protected = self.header("x-content-type-options") == Some("nosniff")
+            && self.header("cross-origin-resource-policy") == Some("same-origin")
+            && self.header("x-frame-options") == Some("deny")
+            && self.header("cache-control") == Some("no-store")
+            && !self.head.contains("access-control-");
+        ensure!(is_protected, "{}", self.head);
+        Ok(())
+    }
+}
