@@ -151,7 +151,7 @@ fn a_local_cluster_is_started_broken_and_mended() -> anyhow::Result<()> {
     let mut local = Local::new()?;
     let up = local.ok("up --base-port 0")?;
     let lines: Vec<&str> = up.stdout.lines().collect();
-    ensure!(lines.len() == 9, "nodes, a sentence, and four things to do: {}", up.stdout);
+    ensure!(lines.len() == 10, "nodes, a sentence, the page, and four things to do: {}", up.stdout);
     for (index, line) in lines[..3].iter().enumerate() {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [node, endpoint, "pid", pid, role] = words[..] else { bail!("{line}") };
