@@ -77,6 +77,7 @@ fn is_final(refused: &Refused) -> bool {
         | Refused::EndpointTaken { .. }
         | Refused::OtherThere { .. }
         | Refused::NotInvited
+        | Refused::Name(_)
         | Refused::Away(_)
         | Refused::OldRelease(_) => true,
         Refused::NotLeader(_)
