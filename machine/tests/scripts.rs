@@ -96,6 +96,11 @@ fn formats() {
 }
 
 #[test]
+fn keyed() {
+    run_area("keyed");
+}
+
+#[test]
 fn locks() {
     run_area("locks");
 }

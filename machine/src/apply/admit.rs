@@ -29,11 +29,11 @@
 //!
 //! That a comparison names a version from the future is for apply to say: this state may only be behind.
 
-use crate::apply::connectors::Command;
+use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Request, Response};
 use crate::apply::sessions;
 use crate::apply::sessions::Standing;
-use crate::connectors::{fenced, trust};
+use crate::connectors::{fenced, keyed, trust};
 use crate::ground::fault::Stop;
 use crate::ground::operation::Operation as _;
 use crate::ground::refusal::Refusal;
@@ -81,6 +81,13 @@ impl State {
     }
 
     fn foresee(&self, request: &Request) -> Result<Admission, Stop> {
+        if let Command::Keyed(command) = &request.command
+            && let Some(keyed::Answer { revision: Some(revision), reply }) =
+                command.answer(self.view())?
+        {
+            let outcome = reply.map(Reply::Keyed);
+            return Ok(Admission::AnswerNow(Response { revision, outcome }));
+        }
         let Some(origin) = request.origin else {
             return Ok(Admission::Propose);
         };

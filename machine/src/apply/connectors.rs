@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::apply::{import, sessions};
 use crate::connectors::ownership::{changesources, locks, masters};
 use crate::connectors::values::{self, creators};
-use crate::connectors::{backups, fenced, objects, stm, trust};
+use crate::connectors::{backups, fenced, keyed, objects, stm, trust};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::level;
 use crate::ground::operation::{Context, Operation};
@@ -51,6 +51,8 @@ connectors! {
     11 Backups(backups);
     /// The CA, credentials and invitations.
     12 Trust(trust), keeps rows;
+    /// Writes without a session.
+    13 Keyed(keyed), keeps rows;
 }
 
 /// How the rows of a connector are inspected.

@@ -46,8 +46,8 @@ impl Entry {
 /// One write, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// What makes the write exactly-once. None for session commands, for what nodes make and for staging; anything
-    /// else is refused without.
+    /// What makes the write exactly-once. None for session commands, for what nodes make, for staging and for
+    /// keyed writes; anything else is refused without.
     pub origin: Option<Origin>,
     /// What to do.
     pub command: Command,

@@ -21,6 +21,7 @@ use crate::apply::connectors::{Command, QUEUES, Reply};
 use crate::apply::entry::{Entry, Origin, Request, Response};
 use crate::apply::sessions;
 use crate::apply::sessions::Standing;
+use crate::connectors::keyed::{self, keys};
 use crate::connectors::objects::{self, uploads};
 use crate::connectors::ownership::{leases, masters};
 use crate::connectors::trust;
@@ -63,7 +64,7 @@ pub struct Applied {
 }
 
 impl State {
-    /// When the next lease, right to create, session or upload, or the last invitation, may lapse, by the cluster
+    /// When the next lease, right to create, session, key or upload, or the last invitation, may lapse, by the cluster
     /// clock; at or before the present clock if one has lapsed and is yet to be cleared away, if a freed change
     /// source is yet to be granted, or if a committed upload is yet to settle. The leader proposes a tick when
     /// that time comes.
@@ -78,7 +79,8 @@ impl State {
         let deadlines = lease.into_iter().chain(creator).map(|(deadline_ms, _)| deadline_ms);
         let upload = uploads::first_deadline(self.view()).unwrap_or(Some(0));
         let invitation = trust::invited_until_ms(self.view()).ok().flatten();
-        deadlines.chain(session).chain(upload).chain(invitation).min()
+        let key = keys::first_expiry_ms(self.view()).unwrap_or(Some(0));
+        deadlines.chain(session).chain(key).chain(upload).chain(invitation).min()
     }
 
     /// Whether there is a lease, a right to create or an invitation, so that a leader has to keep the clock
@@ -129,7 +131,10 @@ impl State {
                 Ok(())
             })?;
         }
-        self.unrefused_step(entry.wall_ms, Kind::Bookkeeping, made, sessions::expire)?;
+        self.unrefused_step(entry.wall_ms, Kind::Bookkeeping, made, |txn| {
+            sessions::expire(txn)?;
+            keys::expire(txn)
+        })?;
         let mut left = LEFT_ROWS_PER_ENTRY_MAX;
         while left > 0
             && let Some(upload) = uploads::first_over(self.view())?
@@ -172,6 +177,9 @@ impl State {
         request: &Request,
         made: &mut Made<'_>,
     ) -> Result<Response, Fault> {
+        if let Command::Keyed(command) = &request.command {
+            return self.apply_keyed(wall_ms, request, command, made);
+        }
         let Some(origin) = &request.origin else {
             return self.run(wall_ms, 0, request, made);
         };
@@ -190,6 +198,31 @@ impl State {
         };
         self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
             sessions::settle(txn, origin, session, is_new.then_some(&response))
+        })?;
+        Ok(response)
+    }
+
+    /// Runs a write without a session, unless its key has an outcome.
+    fn apply_keyed(
+        &mut self,
+        wall_ms: u64,
+        request: &Request,
+        command: &keyed::Command,
+        made: &mut Made<'_>,
+    ) -> Result<Response, Fault> {
+        if let Some(keyed::Answer { revision, reply }) = command.answer(self.view())? {
+            let revision = revision.unwrap_or(self.header.revision);
+            return Ok(Response { revision, outcome: reply.map(Reply::Keyed) });
+        }
+        let response = self.run(wall_ms, 0, request, made)?;
+        let (revision, other) = (response.revision, "another connector's reply at revision");
+        let outcome = match &response.outcome {
+            Ok(Reply::Keyed(reply)) => Ok(reply.outcome),
+            Ok(_) => return Err(Fault::Contradiction { what: other, id: revision }),
+            Err(refusal) => Err(refusal.clone()),
+        };
+        self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
+            keys::remember(txn, command.key, command.owner, (revision, outcome))
         })?;
         Ok(response)
     }

@@ -3,6 +3,7 @@
 
 pub mod backups;
 pub mod fenced;
+pub mod keyed;
 pub mod objects;
 pub(crate) mod ownership;
 pub mod stm;

@@ -270,6 +270,18 @@ refusals! {
     )]
     OtherWeight { lease: u64 as lease_id, lock: String, present: String, asked: String }
         => OTHER_WEIGHT, FailedPrecondition, Outcome;
+    /// The key of a write is remembered for another write.
+    #[error("this idempotency key was used for another request")]
+    KeyReused => KEY_REUSED, FailedPrecondition, Copy;
+    /// The caller's credential has as many keys as it may.
+    #[error(
+        "the cluster keeps {} idempotency keys for this caller; the limit is {}",
+        grouped(.actual), grouped(.allowed)
+    )]
+    TooManyKeys { actual: u64, allowed: u64 } => TOO_MANY_KEYS, ResourceExhausted, Copy;
+    /// The credential of a caller without a session no longer exists.
+    #[error("the credential was removed or renewed")]
+    CredentialRemoved => CREDENTIAL_REMOVED, FailedPrecondition, Copy;
 }
 
 /// What the refusal of one copy of a write says about its other copies, which a client may have lost.

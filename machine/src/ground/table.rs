@@ -303,6 +303,23 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
     }
 }
 
+impl<R: DecodeKey, V: Value> Table<(String, R), V> {
+    /// The distinct first parts of the keys, in order. Each costs one lookup, however many rows it has.
+    pub(crate) fn namespaces(&self, view: View<'_>) -> impl Iterator<Item = Result<String, Fault>> {
+        let mut from = Some(vec![self.prefix]);
+        std::iter::from_fn(move || {
+            let start = from.take()?;
+            let (key, _) = between(view, Bound::Included(&start), behind(&[self.prefix])).next()?;
+            Some(decode_key::<(String, R)>(key).map(|(namespace, _)| {
+                if let Bound::Excluded(end) = behind(&self.bytes(&namespace.as_str())) {
+                    from = Some(end);
+                }
+                namespace
+            }))
+        })
+    }
+}
+
 fn rows_between<'a, K: DecodeKey, V: Value>(
     view: View<'a>,
     start: Bound<&[u8]>,
@@ -378,6 +395,8 @@ pub(crate) enum Counter {
     BackupWallMs = 8,
     /// The latest deadline of any invitation, by the cluster clock.
     InvitedUntilMs = 9,
+    /// The first revision after the last restore, recovery or fork.
+    FirstRevision = 10,
 }
 
 impl Counter {
@@ -419,6 +438,7 @@ impl Counter {
             Counter::SessionsFrom => "session ids",
             Counter::BackupWallMs => "time of the last backup",
             Counter::InvitedUntilMs => "deadline of the last invitation",
+            Counter::FirstRevision => "first revision",
         }
     }
 }
@@ -457,6 +477,15 @@ mod tests {
         assert_eq!(NUMBERS.scan_all(view).count(), 3);
         let of_b: Vec<_> = NUMBERS.keys(view, "b").collect();
         assert_eq!(of_b, [Ok(("b".to_owned(), 1))]);
+    }
+
+    #[test]
+    fn each_namespace_is_found_once() {
+        let rows =
+            rows(&[("a", 1, 0), ("a", 2, 0), ("a\0", 1, 0), ("ab", 1, 0), ("b", u64::MAX, 0)]);
+        let found: Result<Vec<_>, _> =
+            NUMBERS.namespaces(View { rows: &rows, clock_ms: 0 }).collect();
+        assert_eq!(found, Ok(["a", "a\0", "ab", "b"].map(str::to_owned).into()));
     }
 
     #[test]

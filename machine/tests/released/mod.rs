@@ -6,6 +6,7 @@
 
 mod commands;
 mod history;
+mod keyed;
 mod refusals;
 mod replies;
 
@@ -109,6 +110,7 @@ fn every_connector_has_its_bytes() {
         Command::Fenced(_) => 10,
         Command::Backups(_) => 11,
         Command::Trust(_) => 12,
+        Command::Keyed(_) => 13,
     };
     let of_reply = |reply: &Reply| match reply {
         Reply::Session(_) => 0,
@@ -124,12 +126,13 @@ fn every_connector_has_its_bytes() {
         Reply::Fenced(_) => 10,
         Reply::Backups(_) => 11,
         Reply::Trust(_) => 12,
+        Reply::Keyed(_) => 13,
     };
     let mut commands: Vec<_> =
         commands::all().iter().map(|(command, _)| of_command(command)).collect();
     let mut replies: Vec<_> = replies::all().iter().map(|(reply, _)| of_reply(reply)).collect();
     commands.dedup();
     replies.dedup();
-    assert_eq!(commands, Vec::from_iter(0..13));
-    assert_eq!(replies, Vec::from_iter(0..13));
+    assert_eq!(commands, Vec::from_iter(0..14));
+    assert_eq!(replies, Vec::from_iter(0..14));
 }

@@ -63,6 +63,9 @@ fn all() -> Vec<Refusal> {
             present: "a".to_owned(),
             asked: "b".to_owned(),
         },
+        Refusal::KeyReused,
+        Refusal::TooManyKeys { actual: 9, allowed: 8 },
+        Refusal::CredentialRemoved,
     ]
 }
 
@@ -118,6 +121,9 @@ fn stored_bytes_never_change() {
         "0101012d016c05",
         "0101012e05",
         "0101012f05016c01610162",
+        "01010130",
+        "010101310908",
+        "01010132",
     ];
     for (refusal, expected) in all().into_iter().zip(expected) {
         let response = Response { revision: 1, outcome: Err(refusal) };

@@ -27,6 +27,7 @@ pub(crate) fn all() -> Frozen {
             (Reply::Trust(Ok(())), "0c00"),
             (Reply::Trust(Err(holdfast_machine::trust::Denial::Revoked)), "0c010b"),
         ],
+        super::keyed::replies(),
     ]
     .concat()
 }

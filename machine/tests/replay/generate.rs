@@ -147,8 +147,7 @@ impl Generator {
                     namespace, object, name, ..
                 }) = command
                 {
-                    let creation = (namespace.clone(), *object, name.clone(), *token);
-                    self.creations.push(creation);
+                    self.creations.push((namespace.clone(), *object, name.clone(), *token));
                 }
             }
             Reply::Locks(reply) => {
@@ -175,6 +174,7 @@ impl Generator {
             | Reply::Level(_)
             | Reply::Backups(_)
             | Reply::Trust(_)
+            | Reply::Keyed(_)
             | Reply::Fenced(_) => {}
         }
     }

@@ -14,6 +14,7 @@ pub(crate) fn check(old: &State) {
     let open = [sessions::count(&new), masters::alive_count(&new), objects::upload_count(&new)];
     assert_eq!(open, [Ok(0), Ok(0), Ok(0)]);
     assert!(!new.has_lease());
+    assert_eq!(new.first_revision(), Ok(FLOOR));
     assert!(new.header().revision >= FLOOR && new.header().level == level::KNOWN);
     let bodies: Vec<_> = objects::chunks(old).collect();
     assert!(objects::chunks(&new).all(|body| bodies.contains(&body)));

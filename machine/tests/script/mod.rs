@@ -1,5 +1,6 @@
 //! Runs the commands of golden scripts against a state.
 
+mod keyed;
 mod parse;
 mod show;
 
@@ -80,6 +81,7 @@ impl Runner {
             return Ok(Request { origin: None, command });
         }
         if let Command::Session(_)
+        | Command::Keyed(_)
         | Command::Masters(masters::Command::ShrinkLease { .. })
         | Command::Objects(
             objects::Command::StageChunk { .. } | objects::Command::StageObjects { .. },
@@ -111,7 +113,10 @@ impl Runner {
         for nth in 1..=times {
             let args = parse::Args::new(command, nth);
             let session = self.clients.get(&name).copied().unwrap_or_default().session;
-            let parsed = parse::command(&command.name, &args, session)?;
+            let parsed = match command.name.as_str() {
+                "keyed" => keyed::command(&args)?,
+                name => parse::command(name, &args, session)?,
+            };
             let before = self.clients.clone();
             let mut request = self.request(&name, &args, parsed)?;
             if context.tags.contains("bytes") {

@@ -85,6 +85,9 @@ pub(super) fn response(response: &Response) -> String {
         Ok(Reply::Stm(reply)) => stm_reply(reply),
         Ok(Reply::Level(reply)) => format!("{reply:?}"),
         Ok(Reply::Trust(reply)) => format!("{reply:?}"),
+        Ok(Reply::Keyed(reply)) => {
+            format!("{:?}{}", reply.outcome, if reply.is_repeat { " again" } else { "" })
+        }
         Ok(Reply::Backups(reply)) => format!("{reply:?}"),
         Ok(Reply::Locks(reply)) => format!("{reply:?}"),
         Ok(Reply::Fenced(fenced::Reply::State(reply))) => state_reply(reply),

@@ -1,6 +1,6 @@
 //! What a request asks of the quota and of the disks.
 
-use holdfast_machine::{Command, Request, State, fenced, stm, values};
+use holdfast_machine::{Command, Request, State, fenced, keyed, stm, values};
 
 /// What a request needs room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,9 @@ fn overwrite(command: &Command, state: &State) -> Option<usize> {
             }
             values::Command::GetObjectId { .. } | values::Command::Delete { .. } => None,
         };
+    }
+    if let Command::Keyed(keyed::Command { write: keyed::Write::Value(value), .. }) = command {
+        return (!value.deletes).then_some(0);
     }
     if let Command::Stm(command)
     | Command::Fenced(fenced::Command { write: fenced::Write::Stm(command), .. }) = command
@@ -96,6 +99,16 @@ mod tests {
         Demand::of(&Request { origin: None, command }, &state)
     }
 
+    fn keyed(deletes: bool) -> Command {
+        let [namespace, object, class_name, name] =
+            ["default", "object", "Test", "key"].map(str::to_owned);
+        let (conditions, fence, bytes) = Default::default();
+        let value =
+            keyed::Value { namespace, object, class_name, name, conditions, fence, deletes, bytes };
+        let key = keyed::Key::Numbered { sender: 1, seq: 1 };
+        Command::Keyed(keyed::Command { key, owner: None, write: keyed::Write::Value(value) })
+    }
+
     fn under_lock(write: fenced::Write) -> Command {
         Command::Fenced(fenced::Command { lock: "lock".to_owned(), token: 1, write })
     }
@@ -111,6 +124,8 @@ mod tests {
             (Command::Stm(put()), true),
             (under_lock(fenced::Write::State(set())), true),
             (under_lock(fenced::Write::Stm(put())), true),
+            (keyed(false), true),
+            (keyed(true), false),
             (Command::State(delete), false),
             (Command::Stm(remove), false),
             (Command::Session(sessions::Command::Keep { session: 1 }), false),

@@ -429,6 +429,11 @@ pub(crate) fn judge(view: View<'_>, session: u64, command: &Command) -> Result<V
     Ok(reply.map_or(Verdict::Change { other_revision, is_absent }, Verdict::Stands))
 }
 
+/// The id of the object with this namespace, name and class, if it exists.
+pub(crate) fn find_object(view: View<'_>, names: (&str, &str, &str)) -> Result<Option<i64>, Fault> {
+    OBJECT_IDS.get(view, names)
+}
+
 /// The key of an item's row.
 pub(crate) fn item_key(item: (&str, i64, &str)) -> Vec<u8> {
     ITEMS.key(item)

@@ -1,6 +1,6 @@
 //! Queries of locks. A lease that has lapsed is neither holder nor waiter, even while it has rows.
 
-use super::rows::{CAPACITIES, GRANTS, Grant, LOCKS, Lock, PARTIES, Party, QUEUES};
+use super::rows::{CAPACITIES, GRANTS, Grant, HELD, LOCKS, Lock, PARTIES, Party, QUEUES};
 use super::want::{Requester, SLOTS_MAX, Slots};
 use crate::connectors::ownership::leases;
 use crate::ground::fault::Fault;
@@ -60,13 +60,39 @@ pub fn holder(
     name: &str,
     token: u64,
 ) -> Result<Option<u64>, Fault> {
-    for row in GRANTS.scan(state.view(), (namespace, name)) {
+    lease_of(state.view(), namespace, name, token)
+}
+
+/// As [`holder`], within a step.
+pub(crate) fn lease_of(
+    view: View<'_>,
+    namespace: &str,
+    name: &str,
+    token: u64,
+) -> Result<Option<u64>, Fault> {
+    for row in GRANTS.scan(view, (namespace, name)) {
         let (_, grant) = row?;
-        if grant.token == token && leases::is_live(state.view(), namespace, grant.lease)? {
+        if grant.token == token && leases::is_live(view, namespace, grant.lease)? {
             return Ok(Some(grant.lease));
         }
     }
     Ok(None)
+}
+
+/// The token and the slot under which a lease of this namespace holds a lock.
+pub(crate) fn grant_of(
+    view: View<'_>,
+    namespace: &str,
+    name: &str,
+    lease: u64,
+) -> Result<Option<(u64, u64)>, Fault> {
+    let Some(slot) = HELD.get(view, (lease, name))? else { return Ok(None) };
+    Ok(GRANTS.get(view, (namespace, name, slot))?.map(|grant| (grant.token, slot)))
+}
+
+/// Whether a lease waits for the lock of this name in its namespace.
+pub(crate) fn awaits(view: View<'_>, name: &String, lease: u64) -> bool {
+    QUEUES.tickets.contains(view, (lease, name))
 }
 
 /// The locks of a namespace behind a name (empty for the first page), in order of their names, and whether there
@@ -83,6 +109,11 @@ pub fn list(state: &State, namespace: &str, after: &str) -> Result<(Vec<Held>, b
         locks.push(held);
     }
     Ok((locks, false))
+}
+
+/// The first `limit` namespaces that have locks, in order.
+pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
+    LOCKS.namespaces(state.view()).take(limit).collect()
 }
 
 /// How much of the locks is in use, in all namespaces. Leases that have just lapsed still count.

@@ -1,0 +1,253 @@
+//! The outcomes of writes by their keys.
+//!
+//! # Model
+//!
+//! A caller names a key for a write that it may repeat. If it names none, its node numbers the write, because the
+//! node itself repeats a write when the leader changes. A *sender* has one write in progress at a time, so one row
+//! serves all its writes.
+//!
+//! # Invariants
+//!
+//! - An outcome stays for at least [`KEY_KEPT_MS`] by the cluster clock. At the limit, new keys are refused.
+//! - Each credential has its own keys and its own limit.
+//! - Each outcome has exactly one row in the index by time.
+
+use serde::{Deserialize, Serialize};
+
+use super::lock::LockOutcome;
+use super::value::ValueOutcome;
+use crate::connectors::trust;
+use crate::ground::fault::{Fault, Stop};
+use crate::ground::limits::REQUESTS_PER_ENTRY_MAX;
+use crate::ground::refusal::Refusal;
+use crate::ground::table::{Described, Table, Txn, Value, View};
+
+/// How long an outcome is kept, in milliseconds (1 h): longer than clients go on retrying.
+pub const KEY_KEPT_MS: u64 = 3_600_000;
+/// Most named keys of one credential. They take about 10 MiB.
+pub const KEYS_PER_CREDENTIAL_MAX: u64 = 100_000;
+/// Outcomes expire at multiples of this time, in milliseconds, so that they need few ticks.
+const EXPIRY_STEP_MS: u64 = 60_000;
+/// Most outcomes that one entry removes: more than it can add.
+const EXPIRED_PER_ENTRY_MAX: usize = 2 * REQUESTS_PER_ENTRY_MAX;
+
+/// Outcomes by [`Place`].
+const OUTCOMES: Table<Place, Record> = Table::new(0x14, "key");
+/// Outcomes by the time at which they expire.
+const EXPIRIES: Table<(u64, u8, u64, u64), ()> = Table::new(0x15, "key expiry");
+/// The number of named keys by credential, if it has any.
+const COUNTS: Table<u64, u64> = Table::new(0x16, "key count");
+
+/// [`NAMED`] with the credential and the hash, or [`NUMBERED`] with 0 and the sender.
+type Place = (u8, u64, u64);
+const NAMED: u8 = 1;
+const NUMBERED: u8 = 2;
+
+/// What tells the copies of one write from other writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Key {
+    /// The caller has named a key.
+    Named {
+        /// A hash of that key.
+        hash: u64,
+        /// A hash of the key and the whole request. If two keys have the same `hash`, the second is refused.
+        request: [u8; 16],
+    },
+    /// The node has numbered the write.
+    Numbered {
+        /// A random number.
+        sender: u64,
+        /// Rises with each write of the sender.
+        seq: u64,
+    },
+}
+
+/// The outcome of a [`Write`](super::Write).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// Of a write to a value.
+    Value(ValueOutcome),
+    /// Of a write to a lock.
+    Lock(LockOutcome),
+}
+
+/// The revision of a write, and its outcome or refusal.
+pub(crate) type Stored = (u64, Result<Outcome, Refusal>);
+
+/// The write that a key was last used for. Only the next write of a sender replaces it.
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    key: Key,
+    /// Where its row in the index is.
+    expires_ms: u64,
+    stored: Stored,
+}
+
+impl Value for Record {
+    const VERSION: u8 = 1;
+    type At<'a> = Record;
+}
+
+fn place(key: Key, owner: Option<u64>) -> Place {
+    match key {
+        Key::Named { hash, .. } => (NAMED, owner.unwrap_or(0), hash),
+        Key::Numbered { sender, .. } => (NUMBERED, 0, sender),
+    }
+}
+
+/// What an earlier copy of a write has stored; `None` if the write is to run.
+pub(crate) fn look_up(
+    view: View<'_>,
+    key: Key,
+    owner: Option<u64>,
+) -> Result<Option<Stored>, Stop> {
+    let (kind, credential, _) = place(key, owner);
+    match (OUTCOMES.get(view, place(key, owner))?, key) {
+        (Some(record), _) if record.key == key => return Ok(Some(record.stored)),
+        (Some(_), Key::Named { .. }) => return Err(Refusal::KeyReused.into()),
+        (Some(Record { key: Key::Numbered { seq: last, .. }, .. }), Key::Numbered { seq, .. })
+            if seq < last =>
+        {
+            return Err(Refusal::StaleSeq { seq, first_incomplete: last }.into());
+        }
+        (Some(_) | None, _) => {}
+    }
+    // The node that checked the caller may not have applied its removal yet.
+    if owner.is_some_and(|owner| !trust::exists(view, owner)) {
+        return Err(Refusal::CredentialRemoved.into());
+    }
+    let (actual, allowed) = (count(view, credential)?, KEYS_PER_CREDENTIAL_MAX);
+    if kind == NAMED && actual >= allowed {
+        return Err(Refusal::TooManyKeys { actual, allowed }.into());
+    }
+    Ok(None)
+}
+
+/// Stores the outcome of a write that [`look_up`] has let run.
+pub(crate) fn remember(
+    txn: &mut Txn<'_>,
+    key: Key,
+    owner: Option<u64>,
+    stored: Stored,
+) -> Result<(), Fault> {
+    let place @ (kind, credential, id) = place(key, owner);
+    if kind == NAMED {
+        let count = count(txn.view(), credential)? + 1;
+        COUNTS.put(txn, credential, &count)?;
+    } else if let Some(earlier) = OUTCOMES.get(txn.view(), place)? {
+        EXPIRIES.delete(txn, (earlier.expires_ms, kind, credential, id));
+    }
+    let steps = txn.clock_ms.saturating_add(KEY_KEPT_MS).div_ceil(EXPIRY_STEP_MS);
+    let expires_ms = steps.saturating_mul(EXPIRY_STEP_MS);
+    EXPIRIES.put(txn, (expires_ms, kind, credential, id), &())?;
+    OUTCOMES.put(txn, place, &Record { key, expires_ms, stored })
+}
+
+fn count(view: View<'_>, credential: u64) -> Result<u64, Fault> {
+    Ok(COUNTS.get(view, credential)?.unwrap_or(0))
+}
+
+/// When the first outcome expires.
+pub(crate) fn first_expiry_ms(view: View<'_>) -> Result<Option<u64>, Fault> {
+    Ok(EXPIRIES.scan_all(view).next().transpose()?.map(|((expires_ms, ..), ())| expires_ms))
+}
+
+/// Removes expired outcomes; those beyond the bound wait for the next entry.
+pub(crate) fn expire(txn: &mut Txn<'_>) -> Result<(), Fault> {
+    for _ in 0..EXPIRED_PER_ENTRY_MAX {
+        let first = EXPIRIES.scan_all(txn.view()).next().transpose()?;
+        let Some((row @ (expires_ms, kind, credential, id), ())) = first else { break };
+        if expires_ms > txn.clock_ms {
+            break;
+        }
+        EXPIRIES.delete(txn, row);
+        OUTCOMES.delete(txn, (kind, credential, id));
+        if kind == NAMED {
+            match count(txn.view(), credential)? {
+                0 => return Err(Fault::Contradiction { what: "no count for key", id }),
+                1 => _ = COUNTS.delete(txn, credential),
+                count => COUNTS.put(txn, credential, &(count - 1))?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Spells a row of this file's tables.
+pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
+    let outcome = OUTCOMES.describe(key, value);
+    outcome.or_else(|| EXPIRIES.describe(key, value)).or_else(|| COUNTS.describe(key, value))
+}
+
+/// Appends what does not hold of this file's invariants.
+pub(crate) fn audit(view: View<'_>, _: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
+    let (mut named, mut counted) = (0, 0);
+    for row in OUTCOMES.scan_all(view) {
+        let ((kind, credential, id), record) = row?;
+        named += u64::from(kind == NAMED);
+        if !EXPIRIES.contains(view, (record.expires_ms, kind, credential, id)) {
+            broken.push(format!("key {id} never expires: {record:?}"));
+        }
+    }
+    for row in COUNTS.scan_all(view) {
+        let (credential, count) = row?;
+        counted += count;
+        if count != OUTCOMES.keys(view, (NAMED, credential)).count() as u64 {
+            broken.push(format!("credential {credential} does not have {count} keys"));
+        }
+    }
+    if named != counted || OUTCOMES.rows(view) != EXPIRIES.rows(view) {
+        broken.push(format!("the counts or expiries of {named} named keys are wrong"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ground::table::Rows;
+
+    const STORED: Stored = (1, Ok(Outcome::Value(ValueOutcome::Deleted)));
+
+    fn named(hash: u64) -> Key {
+        Key::Named { hash, request: [0; 16] }
+    }
+
+    fn refusal(txn: &Txn<'_>, key: Key) -> Option<Refusal> {
+        if let Err(Stop::Refused(it)) = look_up(txn.view(), key, None) { Some(it) } else { None }
+    }
+
+    // H1 G9
+    #[test]
+    fn the_limit_refuses_only_new_named_keys_of_that_credential() -> Result<(), Fault> {
+        let (mut rows, allowed) = (Rows::new(), KEYS_PER_CREDENTIAL_MAX);
+        let txn = &mut Txn::new(&mut rows, 0, 0, 1);
+        COUNTS.put(txn, 7_u64, &allowed)?;
+        COUNTS.put(txn, 0_u64, &(allowed - 1))?;
+        assert_eq!(refusal(txn, named(1)), None);
+        remember(txn, named(1), None, STORED)?;
+        assert_eq!(refusal(txn, named(2)), Some(Refusal::TooManyKeys { actual: allowed, allowed }));
+        assert_eq!(refusal(txn, named(1)), None, "a repeat is answered");
+        assert_eq!(refusal(txn, Key::Numbered { sender: 1, seq: 1 }), None);
+        txn.clock_ms = KEY_KEPT_MS;
+        expire(txn)?;
+        assert_eq!(refusal(txn, named(2)), None);
+        Ok(())
+    }
+
+    // H1 G9
+    #[test]
+    fn one_entry_removes_a_bounded_number() -> Result<(), Fault> {
+        let mut rows = Rows::new();
+        let txn = &mut Txn::new(&mut rows, 0, 0, 1);
+        for hash in 0..=EXPIRED_PER_ENTRY_MAX as u64 {
+            remember(txn, named(hash), None, STORED)?;
+        }
+        txn.clock_ms = KEY_KEPT_MS;
+        expire(txn)?;
+        assert_eq!((OUTCOMES.rows(txn.view()), count(txn.view(), 0)?), (1, 1));
+        expire(txn)?;
+        assert!(txn.view().rows.is_empty());
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! Writes of callers without a session, such as those over HTTP. A key makes each of them run once.
+//!
+//! # Model
+//!
+//! A client with a session builds its work from several writes: it gets an object's id and then sets a value, or
+//! opens a lease and then asks for a lock. Here each of these is one step, which names things by their names.
+//!
+//! | file | content |
+//! |---|---|
+//! | `keys.rs` | the outcomes by key, their limit and their expiry |
+//! | `value.rs` | writing or deleting a value under conditions |
+//! | `lock.rs` | locks that have a lease of their own |
+//!
+//! # Invariants
+//!
+//! - A write that is refused, or whose condition fails, leaves no object and no lease, and raises no revision.
+//! - A write whose key is remembered does not run again.
+
+pub(crate) mod keys;
+mod lock;
+mod value;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::keys::{KEY_KEPT_MS, KEYS_PER_CREDENTIAL_MAX, Key, Outcome};
+pub(crate) use self::keys::{audit, describe};
+pub use self::lock::{Lock, LockOutcome, LockWrite, WAITING_TTL_MS_MAX};
+pub use self::value::{Conditions, REVISIONS_MAX, Revisions, Value, ValueOutcome};
+use crate::ground::fault::{Fault, Stop};
+use crate::ground::level;
+use crate::ground::operation::{Context, Operation};
+use crate::ground::refusal::Refusal;
+use crate::ground::table::{self, Txn, View};
+
+/// More than the key, the owner and the numbers of any write take, in bytes.
+const FIXED_BYTES: usize = 64;
+
+/// A write with its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command {
+    /// What tells its copies from other writes.
+    pub key: Key,
+    /// The id of the caller's credential; `None` in a cluster that is not secured.
+    pub owner: Option<u64>,
+    /// What to do.
+    pub write: Write,
+}
+
+/// What a caller without a session can do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Write {
+    /// To a value.
+    Value(Value),
+    /// To a lock.
+    Lock(Lock),
+}
+
+/// What a write did.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reply {
+    /// The outcome of its first copy.
+    pub outcome: Outcome,
+    /// Whether an earlier copy had that outcome.
+    pub is_repeat: bool,
+}
+
+/// The answer to a write that must not run.
+pub(crate) struct Answer {
+    /// The revision of the first copy; `None` if no copy has run.
+    pub(crate) revision: Option<u64>,
+    pub(crate) reply: Result<Reply, Refusal>,
+}
+
+impl Command {
+    /// The answer, unless the write is to run.
+    pub(crate) fn answer(&self, view: View<'_>) -> Result<Option<Answer>, Fault> {
+        Ok(match keys::look_up(view, self.key, self.owner) {
+            Ok(known) => known.map(|(revision, outcome)| Answer {
+                revision: Some(revision),
+                reply: outcome.map(|outcome| Reply { outcome, is_repeat: true }),
+            }),
+            Err(Stop::Refused(refusal)) => Some(Answer { revision: None, reply: Err(refusal) }),
+            Err(Stop::Fault(fault)) => return Err(fault),
+        })
+    }
+
+    /// The lock that it writes to.
+    fn lock(&self) -> Option<&Lock> {
+        if let Write::Lock(lock) = &self.write { Some(lock) } else { None }
+    }
+}
+
+impl Operation for Command {
+    type Reply = Reply;
+
+    fn validate(&self) -> Result<(), Refusal> {
+        match &self.write {
+            Write::Value(value) => value.validate(),
+            Write::Lock(lock) => lock.validate(),
+        }
+    }
+
+    fn level(&self) -> u32 {
+        level::KEYS
+    }
+
+    fn needs_session(&self) -> bool {
+        false
+    }
+
+    fn text_bytes(&self) -> usize {
+        FIXED_BYTES
+            + match &self.write {
+                Write::Value(value) => value.text_bytes(),
+                Write::Lock(lock) => lock.text_bytes(),
+            }
+    }
+
+    fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
+        let growth = match &self.write {
+            Write::Value(value) => value.growth(view)?,
+            Write::Lock(lock) => lock.growth(view)?,
+        };
+        // Keys have a limit, like the outcomes of sessions, so they alone never stop a write.
+        Ok(if growth == 0 { 0 } else { growth + table::of_rows(3, FIXED_BYTES) })
+    }
+
+    fn lapsed_in_the_way(&self, view: View<'_>) -> Result<Option<u64>, Fault> {
+        self.lock().map_or(Ok(None), |lock| lock.command(0).lapsed_in_the_way(view))
+    }
+
+    fn is_awaited(&self, view: View<'_>) -> Result<bool, Fault> {
+        self.lock().map_or(Ok(false), |lock| lock.command(0).is_awaited(view))
+    }
+
+    fn serve(&self, txn: &mut Txn<'_>) -> Result<(), Fault> {
+        self.lock().map_or(Ok(()), |lock| lock.command(0).serve(txn))
+    }
+
+    fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<Reply, Stop> {
+        let outcome = match &self.write {
+            Write::Value(value) => Outcome::Value(value.apply(txn, context)?),
+            Write::Lock(lock) => Outcome::Lock(lock.apply(txn, context, self.owner)?),
+        };
+        Ok(Reply { outcome, is_repeat: false })
+    }
+}
