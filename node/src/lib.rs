@@ -23,9 +23,13 @@ mod audit;
 #[cfg(not(feature = "sim"))]
 pub mod backup;
 pub mod config;
+#[cfg(not(feature = "sim"))]
+pub mod diagnosis;
 mod digests;
 #[cfg(not(feature = "sim"))]
 mod disk_watch;
+#[cfg(not(feature = "sim"))]
+mod events;
 mod expire;
 mod forward;
 #[cfg(not(feature = "sim"))]
@@ -40,6 +44,7 @@ mod members;
 mod metrics;
 mod node;
 mod pins;
+pub mod plugin;
 pub mod process;
 mod propose;
 mod quota;
@@ -61,7 +66,10 @@ pub mod store;
 mod trim;
 mod turns;
 mod watch;
+#[cfg(not(feature = "sim"))]
+mod web;
 mod whereabouts;
+pub mod words;
 
 #[cfg(not(feature = "sim"))]
 pub use security::certificates::new_authority;
@@ -69,3 +77,5 @@ pub use security::certificates::new_authority;
 pub use serve::{Access, Boxed, Formed, Protection, ServeError, form, own_ip, serve, serve_with};
 #[cfg(feature = "sim")]
 use sim::store;
+#[cfg(not(feature = "sim"))]
+pub use web::guard;

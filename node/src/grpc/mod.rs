@@ -23,6 +23,7 @@ pub(crate) mod peer;
 mod pipeline;
 mod reflection;
 mod screen;
+mod seeds;
 mod state;
 mod status;
 mod stm;
@@ -30,22 +31,25 @@ mod succession;
 mod trust;
 mod unary;
 mod upload;
+pub(crate) mod waiting;
 mod watch;
 
 use std::sync::Arc;
 
 use axum::middleware::{self, Next};
 use axum::{extract, response};
-use holdfast_machine::{Command, Origin, Reply, Request, Response, State, fenced, level, limits};
+use holdfast_machine::{Command, Origin, Reply, Request, Response, State, fenced, keyed, level, limits};
 use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, service::Routes};
 
 use crate::node::Node;
 use access::guard::Guarded;
+pub(crate) use header::set_timeout;
+pub(crate) use watch::OUT_OF_TOUCH_MAX;
 
 /// The namespace of a call that names none.
-const NAMESPACE_DEFAULT: &str = "default";
+pub(crate) const NAMESPACE_DEFAULT: &str = "default";
 
 /// Everything that clients may call.
 pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
@@ -68,6 +72,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(v1::watch_server::WatchServer::new(Guarded(watch::Watches::new(
             calls.clone(),
         ))))
+        .add_service(v1::seeds_server::SeedsServer::new(guarded()))
         .add_service(v1::trust_server::TrustServer::new(guarded()))
         .prepare();
     Routes::from(routes.into_axum_router().layer(middleware::from_fn_with_state(calls, check)))
@@ -143,6 +148,20 @@ impl Calls {
         Ok(Answered { reply, header })
     }
 
+    /// Carries out a write that has a key in place of a session. Returns its revision, too.
+    pub(crate) async fn write_keyed(
+        &self,
+        command: keyed::Command,
+        timeout_ms: u64,
+    ) -> Result<(keyed::Reply, u64), Status> {
+        let mut metadata = MetadataMap::new();
+        set_timeout(&mut metadata, timeout_ms);
+        let request = Request { origin: None, command: Command::Keyed(command) };
+        let Answered { reply, header } = self.carry_out(&metadata, request).await?;
+        let Reply::Keyed(reply) = reply else { return Err(foreign(&reply)) };
+        Ok((reply, header.revision))
+    }
+
     async fn carry_out(
         &self,
         metadata: &MetadataMap,
@@ -210,7 +229,7 @@ impl Calls {
 
 impl Calls {
     /// A query's result. A fault means that the state is damaged: the node stops.
-    fn checked<T>(&self, result: Result<T, holdfast_machine::Fault>) -> Result<T, Status> {
+    pub(crate) fn checked<T>(&self, result: Result<T, holdfast_machine::Fault>) -> Result<T, Status> {
         result.map_err(|fault| {
             self.0.stop_for(format!("read the state: {fault}"));
             Status::internal(fault.to_string())

@@ -37,7 +37,7 @@ const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
 /// The shortest such time, in milliseconds.
 const PROGRESS_MS_MIN: u32 = 100;
 /// For how long a node that hears of no leader, or lags behind it, goes on as if it knew all there is.
-const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
+pub(crate) const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
 
 /// The service, with what it counts.
 #[derive(Clone)]

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - A connection that does not speak HTTP/2 ends after [`OPENING_MAX`], whatever it sends or reads.
-//!   This covers silent connections, half a preface, and pages that nobody takes. HTTP/2
-//!   connections end when they do not answer pings.
+//!   This covers silent connections, half a preface, and pages that nobody takes. Only a request to `/v1`
+//!   sets another time ([`Link::stay_until`]). HTTP/2 connections end when they do not answer pings.
 //! - Without a free descriptor, accepting pauses; it never spins.
 
 use std::io;
@@ -161,9 +161,7 @@ struct Opening {
 impl Opening {
     fn new() -> Opening {
         let deadline = runtime::now() + OPENING_MAX;
-        let timer =
-            async move { runtime::sleep(deadline.saturating_duration_since(runtime::now())).await };
-        Opening { missing: Some(PREFACE), deadline, timer: Box::pin(timer) }
+        Opening { missing: Some(PREFACE), deadline, timer: timer(deadline) }
     }
 
     /// Whether the preface is complete with these bytes.
@@ -174,9 +172,19 @@ impl Opening {
         self.missing.is_some_and(<[u8]>::is_empty)
     }
 
-    fn is_overdue(&mut self, cx: &mut Context<'_>) -> bool {
+    /// `until` replaces the deadline.
+    fn is_overdue(&mut self, cx: &mut Context<'_>, until: Option<Instant>) -> bool {
+        if let Some(until) = until.filter(|until| *until != self.deadline) {
+            (self.deadline, self.timer) = (until, timer(until));
+        }
         runtime::now() >= self.deadline || self.timer.as_mut().poll(cx).is_ready()
     }
+}
+
+fn timer(deadline: Instant) -> BoxFuture<'static, ()> {
+    Box::pin(
+        async move { runtime::sleep(deadline.saturating_duration_since(runtime::now())).await },
+    )
 }
 
 impl Connection {
@@ -207,7 +215,7 @@ impl Connection {
         let done = act(Pin::new(&mut self.stream), cx);
         if done.is_pending()
             && let Some(opening) = &mut self.opening
-            && opening.is_overdue(cx)
+            && opening.is_overdue(cx, self.link.until())
         {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -278,6 +286,21 @@ mod tests {
         assert_eq!(clients_max(1024), 768);
         assert_eq!(clients_max(512), 256);
         assert_eq!(clients_max(100), 50);
+    }
+
+    // H1
+    #[tokio::test]
+    async fn a_request_moves_the_deadline_both_ways() {
+        let (mut opening, now) = (Opening::new(), runtime::now());
+        let cx = &mut Context::from_waker(std::task::Waker::noop());
+        assert!(opening.is_overdue(cx, Some(now)));
+        assert!(!opening.is_overdue(cx, Some(now + Duration::from_secs(3600))));
+        let soon = Some(runtime::now() + Duration::from_millis(10));
+        let woken = |cx: &mut Context<'_>| match opening.is_overdue(cx, soon) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        };
+        std::future::poll_fn(woken).await;
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! What is served over HTTP beside gRPC, on the clients' port: `/livez`, `/readyz` and
-//! `/metrics`.
+//! What is served over HTTP beside gRPC, on the clients' port: `/livez`, `/readyz`, `/metrics`, and what
+//! [`web`] has.
 //!
-//! Pages are for probes and scrapers, which come a few times a minute: each HTTP/1 connection ends
-//! with its answer, so that no idle one stays.
+//! Probes and scrapers come a few times a minute: each HTTP/1 connection ends with its answer, so that no idle
+//! one stays. Only those of `/v1` stay open.
 
 use std::sync::Arc;
 
@@ -15,10 +15,13 @@ use axum::middleware::{self, Next};
 use axum::routing::get;
 use tonic::service::Routes;
 
-use crate::grpc;
+use crate::grpc::waiting::Waiting;
 use crate::metrics::Metrics;
 use crate::node::Node;
+use crate::security::Security;
 use crate::store::DataDir;
+use crate::web::guard::Guard;
+use crate::{grpc, web};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 /// OpenMetrics 1.0, "Protocol Negotiation".
@@ -34,28 +37,37 @@ pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
         .with_state(Pages { node: Arc::clone(node), metrics: Arc::new(Metrics::new(node)) });
     let routes = grpc::client_routes(node).into_axum_router();
     let identify = middleware::from_fn_with_state(Arc::clone(node), grpc::access::caller::identify);
-    Routes::from(
-        routes.merge(pages).fallback(nowhere).layer(identify).layer(middleware::from_fn(close)),
-    )
+    let routes = routes.merge(pages).merge(web::routes(node)).fallback(nowhere).layer(identify);
+    let security = Some(Arc::clone(node.peers.security()));
+    Front { guard: Guard::of(node), security }.around(routes)
 }
 
 /// What probes are told until the node runs: it is alive, and not ready.
-pub(super) fn probe_routes(dir: &DataDir) -> Routes {
+pub(super) fn probe_routes(dir: &DataDir, waiting: Option<&Arc<Waiting>>, guard: Guard) -> Routes {
     let alive = async || page(StatusCode::OK, TEXT, "alive\n".to_owned());
     let pages = Router::new()
         .route("/livez", get(alive))
         .route("/readyz", get(starting))
         .route("/metrics", get(starting))
         .with_state(dir.clone());
-    Routes::from(pages.fallback(nowhere).layer(middleware::from_fn(close)))
+    let probes = match waiting {
+        Some(waiting) => waiting.routes(pages.fallback(nowhere).into()).into_axum_router(),
+        None => pages.fallback(nowhere),
+    };
+    let (dir, waiting) = (dir.clone(), waiting.cloned());
+    let why = move || waiting.as_ref().map_or_else(|| not_running(&dir).to_owned(), |it| it.why());
+    Front { guard, security: None }.around(probes.merge(web::waiting(why)))
 }
 
 async fn starting(State(dir): State<DataDir>) -> Response<Body> {
-    let why = match dir.identity().is_some_and(|identity| identity.cluster_id.is_none()) {
+    page(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {}\n", not_running(&dir)))
+}
+
+fn not_running(dir: &DataDir) -> &'static str {
+    match dir.identity().is_some_and(|identity| identity.cluster_id.is_none()) {
         true => "this node waits to join a cluster; its log says why",
         false => "this node is starting",
-    };
-    page(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {why}\n"))
+    }
 }
 
 #[derive(Clone)]
@@ -105,7 +117,9 @@ async fn nowhere(request: Request) -> Response<Body> {
     if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
         return tonic::Status::unimplemented("unknown method").into_http();
     }
-    let text = "not found; this port serves gRPC, /livez, /readyz and /metrics\n".to_owned();
+    let text =
+        "not found; this port serves gRPC, /v1, a status page at /, /livez, /readyz and /metrics\n"
+            .to_owned();
     page(StatusCode::NOT_FOUND, TEXT, text)
 }
 
@@ -116,11 +130,30 @@ fn page(status: StatusCode, kind: &'static str, text: String) -> Response<Body> 
     response
 }
 
-async fn close(request: Request, next: Next) -> Response<Body> {
+/// What the outermost layer of the port needs.
+struct Front {
+    guard: Guard,
+    /// `None` until the node runs.
+    security: Option<Arc<Security>>,
+}
+
+impl Front {
+    fn around(self, routes: Router) -> Routes {
+        Routes::from(routes.layer(middleware::from_fn_with_state(Arc::new(self), front)))
+    }
+}
+
+async fn front(State(front): State<Arc<Front>>, request: Request, next: Next) -> Response<Body> {
     let version = request.version();
-    let mut response = next.run(request).await;
+    let mut response = if web::has(request.uri().path()) {
+        let is_secured = front.security.as_ref().is_some_and(|security| security.is_secured());
+        // Boxed, because it would make the future of every gRPC call larger.
+        Box::pin(web::front(&front.guard, is_secured, request, next)).await
+    } else {
+        next.run(request).await
+    };
     // HTTP/2 has no such header (RFC 9113, section 8.2.2).
-    if version < Version::HTTP_2 {
+    if version < Version::HTTP_2 && response.extensions().get::<web::StaysOpen>().is_none() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response

@@ -161,8 +161,9 @@ fn find(node: &Node, secret: Option<SecretHash>, key: Option<&str>) -> Result<Op
     }
     let (Some(secret), state) = (secret, node.applied.state()) else { return Ok(None) };
     Ok(match key {
-        Some(key) => trust::invitation(&state, &secret)?
-            .map(|_| Who::Invited { secret, key: key.to_owned() }),
+        Some(key) => (trust::invitation(&state, &secret)?.is_some()
+            || trust::seed(&state)?.hash == Some(secret))
+        .then(|| Who::Invited { secret, key: key.to_owned() }),
         None => tokens::holder(&state, &secret)?.map(Who::Client),
     })
 }
@@ -197,6 +198,7 @@ fn refusal(headers: &HeaderMap, status: Status) -> Response {
     } else {
         StatusCode::UNAUTHORIZED
     };
-    (code, [(header::WWW_AUTHENTICATE, "Bearer")], format!("{}\n", status.message()))
-        .into_response()
+    let text = format!("{}\n", status.message());
+    // The status goes along, as in a refusal of gRPC, for `/v1` to make its own answer of it.
+    (code, [(header::WWW_AUTHENTICATE, "Bearer")], axum::Extension(status), text).into_response()
 }

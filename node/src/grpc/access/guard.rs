@@ -75,6 +75,14 @@ impl Calls {
         self.0.peers.security().is_secured().then(check)
     }
 
+    /// Whether a caller has the role and the namespace for a read. A no is neither logged nor counted.
+    pub(crate) fn may_read(&self, caller: Option<&Caller>, request: &impl Ruled) -> bool {
+        let Some(caller) = caller else { return !self.0.peers.security().is_secured() };
+        let Rule { needs, namespace, .. } = request.rule();
+        let is_within = |credential| namespace.iter().all(|name| has_access(credential, name));
+        has_role(needs, caller).0 && caller.credential().is_some_and(is_within)
+    }
+
     /// The part of the check that needs no request.
     pub(crate) fn admit_role(
         &self,
@@ -87,25 +95,34 @@ impl Calls {
     }
 
     fn check_role(&self, name: &str, needs: Needs, caller: &Caller) -> Result<(), Status> {
-        let role = caller.credential().map(|credential| credential.role);
-        let (is_allowed, needs) = match needs {
-            Needs::AnyCredential => (role.is_some(), "a credential"),
-            Needs::Reader => (
-                matches!(role, Some(Role::Admin | Role::Client | Role::ReadOnly)),
-                "a client's credential",
-            ),
-            Needs::Writer => {
-                (matches!(role, Some(Role::Admin | Role::Client)), "a credential that may write")
-            }
-            Needs::Admin => (role == Some(Role::Admin), "an admin's credential"),
-            Needs::Node => (role.is_none(), "a join line"),
-        };
+        let (is_allowed, needs) = has_role(needs, caller);
         is_allowed.then_some(()).ok_or_else(|| self.forbidden(name, &format!("it needs {needs}")))
     }
 
     fn forbidden(&self, name: &str, why: &str) -> Status {
         self.0.rejected(Code::PermissionDenied, "FORBIDDEN", format!("{name} is forbidden: {why}"))
     }
+}
+
+/// Whether a caller has the role, and what it needs, in words.
+fn has_role(needs: Needs, caller: &Caller) -> (bool, &'static str) {
+    let role = caller.credential().map(|credential| credential.role);
+    match needs {
+        Needs::AnyCredential => (role.is_some(), "a credential"),
+        Needs::Reader => (
+            matches!(role, Some(Role::Admin | Role::Client | Role::ReadOnly)),
+            "a client's credential",
+        ),
+        Needs::Writer => {
+            (matches!(role, Some(Role::Admin | Role::Client)), "a credential that may write")
+        }
+        Needs::Admin => (role == Some(Role::Admin), "an admin's credential"),
+        Needs::Node => (role.is_none(), "a join line"),
+    }
+}
+
+fn has_access(credential: &trust::Credential, namespace: &String) -> bool {
+    credential.role == Role::Admin || credential.namespaces.contains(namespace)
 }
 
 impl Check {
@@ -133,7 +150,7 @@ impl Check {
     }
 
     /// Written before the call runs, so that a caller cannot avoid the line by hanging up.
-    fn audit(&self) {
+    pub(crate) fn audit(&self) {
         if let (Some(caller), Some(about)) = (&self.caller, &self.rule.audit) {
             let place = self.rule.namespace.as_ref().map(|name| format!(" in {}", quoted(name)));
             audit::act(format_args!(
@@ -157,8 +174,7 @@ impl Check {
         // An admin moves claims between the leases of others, but has sessions of its own.
         let is_bound = credential.role != Role::Admin;
         if let Some(namespace) = &rule.namespace
-            && is_bound
-            && !credential.namespaces.contains(namespace)
+            && !has_access(credential, namespace)
         {
             let why = format!(
                 "credential {} has no access to namespace {}",
@@ -187,7 +203,7 @@ impl Check {
     }
 
     /// Whether the credential and its token are still valid. A stream of calls was authenticated when it was opened.
-    fn check_present(&self, state: &State) -> Result<(), Status> {
+    pub(crate) fn check_present(&self, state: &State) -> Result<(), Status> {
         let is_present = self.caller.as_ref().is_some_and(|caller| caller.is_present(state));
         is_present.then_some(()).ok_or_else(caller::unknown_token)
     }

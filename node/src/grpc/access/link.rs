@@ -29,6 +29,8 @@ pub(crate) struct Link {
     pub(super) proof: Proof,
     pub(super) calls: calls::Calls,
     since: Instant,
+    /// When it ends unless it speaks HTTP/2; `None` until a request has set that.
+    until: Mutex<Option<Instant>>,
     /// Why its calls were let in. A proxy sends the calls of several callers on one connection.
     passes: Mutex<BTreeSet<Pass>>,
     is_cut: AtomicBool,
@@ -58,8 +60,22 @@ pub(super) enum Pass {
 }
 
 impl Link {
+    pub(crate) fn has_tls(&self) -> bool {
+        self.proof != Proof::Plain
+    }
+
     pub(super) fn key(&self) -> Option<&str> {
         if let Proof::Key(key) = &self.proof { Some(key) } else { None }
+    }
+
+    /// Keeps the connection open until then, if it speaks HTTP/1.
+    pub(crate) fn stay_until(&self, deadline: Instant) {
+        *locked(&self.until) = Some(deadline);
+    }
+
+    /// The last such time.
+    pub(crate) fn until(&self) -> Option<Instant> {
+        *locked(&self.until)
     }
 
     pub(super) fn passed(&self, pass: Pass) {
@@ -108,9 +124,8 @@ pub(crate) struct Links(Arc<Mutex<Vec<Weak<Link>>>>);
 
 impl Links {
     pub(crate) fn open(&self, remote: SocketAddr, proof: Proof) -> Arc<Link> {
-        let (calls, passes, is_cut, task) = Default::default();
-        let link =
-            Arc::new(Link { remote, proof, calls, since: runtime::now(), passes, is_cut, task });
+        let ((calls, until, passes, is_cut, task), since) = (Default::default(), runtime::now());
+        let link = Arc::new(Link { remote, proof, calls, since, until, passes, is_cut, task });
         let mut links = locked(&self.0);
         if links.len() == links.capacity() {
             links.retain(|link| link.strong_count() > 0);
@@ -134,7 +149,7 @@ impl Links {
 }
 
 /// The connection that a request came on.
-pub(super) fn of(request: &axum::extract::Request) -> Arc<Link> {
+pub(crate) fn of(request: &axum::extract::Request) -> Arc<Link> {
     Arc::clone(request.extensions().get().expect("every accepted connection has a link"))
 }
 

@@ -9,7 +9,7 @@
 //! - A connection is closed when the credential or the member that used it is removed.
 
 pub(crate) mod caller;
-pub(super) mod guard;
+pub(crate) mod guard;
 pub(crate) mod link;
 pub(super) mod peers;
-pub(super) mod rules;
+pub(crate) mod rules;

@@ -1,0 +1,160 @@
+//! Requests that wait for a change or a lock, how they end, and connections that stay open. // H1
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::thread::{self, JoinHandle};
+
+use anyhow::{Context as _, anyhow, ensure};
+use holdfast_cluster_tests::{Cluster, HANG, Options, scale};
+use holdfast_proto::secrets::CredentialFile;
+
+use super::faults::{expect, json};
+use super::{Answer, Caller, secured};
+use crate::metrics::Exposition;
+
+/// A request that is waiting at the node.
+struct Pending(JoinHandle<anyhow::Result<Answer>>);
+
+impl Pending {
+    /// `nth` counts it among the waiting requests.
+    async fn start(
+        cluster: &Cluster,
+        caller: &Caller,
+        line: &str,
+        nth: u32,
+    ) -> anyhow::Result<Self> {
+        watches(cluster, nth - 1).await?;
+        let (caller, line) = (caller.clone(), format!("{line}&wait=1h&timeout=1m"));
+        let thread = thread::spawn(move || caller.ask(&line, &[], ""));
+        watches(cluster, nth).await.map(|()| Pending(thread))
+    }
+
+    fn answer(self) -> anyhow::Result<Answer> {
+        self.0.join().map_err(|_| anyhow!("the caller panicked"))?
+    }
+}
+
+async fn watches(cluster: &Cluster, count: u32) -> anyhow::Result<()> {
+    let has = async || cluster.status(0).await.ok().filter(|status| status.watches == count);
+    cluster.wait(&format!("{count} requests wait"), has).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_waits_for_its_own_change_or_lock() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let caller = &Caller::of(&cluster, 0);
+    let sessions =
+        async || anyhow::Ok(Exposition::of(&cluster, 0).await?.value("holdfast_sessions"));
+    let before = sessions().await?.context("the metric")?;
+    changes(&cluster, caller).await?;
+    queue(&cluster, caller).await?;
+    ensure!(sessions().await? <= Some(before));
+    one_connection(caller)?;
+
+    let poll = Pending::start(&cluster, caller, "GET /v1/masters?name=a", 1).await?;
+    let take = Pending::start(&cluster, caller, "POST /v1/lock?name=deploy&ttl=1h", 2).await?;
+    cluster.term(0)?;
+    for pending in [poll, take] {
+        ensure!(pending.answer()?.refusal(503)? == "not-ready");
+    }
+    ensure!(cluster.wait_end(0, HANG).await?.success());
+    Ok(())
+}
+
+async fn changes(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
+    let value = "/v1/state?object=job&key=k";
+    let poll = Pending::start(cluster, caller, &format!("GET {value}&after=0"), 1).await?;
+    for other in ["object=other&key=k", "object=job&key=kk", "object=job&key=k&namespace=n"] {
+        expect(caller, 201, &format!("PUT /v1/state?{other}"), &[], "0")?;
+    }
+    expect(caller, 201, &format!("PUT {value}"), &[], "1")?;
+    let created = poll.answer()?;
+    ensure!(created.body == "1" && created.header("holdfast-changed") == Some("true"));
+
+    // A deletion is found in the history, even if nobody waited for it.
+    expect(caller, 200, &format!("DELETE {value}"), &[], "")?;
+    let (before, now) = (created.header("holdfast-revision").context("none")?, caller.revision()?);
+    for (target, status, has_changed) in [
+        (value, 404, "true"),
+        ("/v1/state/keys?object=job", 200, "true"),
+        ("/v1/state/keys?object=other", 200, "false"),
+        ("/v1/state/objects?limit=1", 200, "false"),
+    ] {
+        for (after, has_changed) in [(before, has_changed), (&now, "false")] {
+            let line = format!("GET {target}&after={after}&wait=1ms");
+            let answer = expect(caller, status, &line, &[], "")?;
+            ensure!(answer.header("holdfast-changed") == Some(has_changed), "{line}: {answer:?}");
+        }
+    }
+    Ok(())
+}
+
+/// Leaves the lock `deploy` held.
+async fn queue(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
+    let take = "POST /v1/lock?name=deploy&ttl=1h";
+    let held = expect(caller, 200, take, &[], "")?;
+    let lock = || json(&expect(caller, 200, "GET /v1/lock?name=deploy", &[], "")?);
+    ensure!(
+        expect(caller, 409, &format!("{take}&wait=10ms"), &[], "")?.refusal(409)? == "lock-taken"
+    );
+    ensure!(lock()?["waiting"] == 0);
+
+    let mut impatient = TcpStream::connect(&caller.endpoint)?;
+    write!(impatient, "{take}&wait=1h&timeout=1m HTTP/1.1\r\n\r\n")?;
+    let next = Pending::start(cluster, caller, &format!("{take}&label=next"), 2).await?;
+    ensure!(lock()?["waiting"] == 2);
+    drop(impatient);
+    let has_left = async || lock().ok().filter(|lock| lock["waiting"] == 1);
+    cluster.wait("the first waiter has left", has_left).await?;
+
+    let fence = held.header("holdfast-fence").context("a fence")?;
+    expect(caller, 200, &format!("DELETE /v1/lock?name=deploy&fence={fence}"), &[], "")?;
+    let (granted, holder) = (json(&next.answer()?)?, lock()?["holders"][0].take());
+    ensure!(holder["fence"] == granted["fence"] && holder["label"] == "next", "{granted} {holder}");
+    ensure!(holder["lease_remaining_ms"].as_u64() > Some(3_000_000), "{holder}");
+    Ok(())
+}
+
+/// At full scale, the first request outlasts the time that a connection has for a probe.
+fn one_connection(caller: &Caller) -> anyhow::Result<()> {
+    let mut stream = TcpStream::connect(&caller.endpoint)?;
+    stream.set_read_timeout(Some(HANG))?;
+    let mut lines = BufReader::new(stream.try_clone()?).lines();
+    for wait in [scale("11s", "1ms"), "1ms"] {
+        write!(stream, "HEAD /v1/masters?wait={wait}&timeout=1m HTTP/1.1\r\n\r\n")?;
+        let head = lines.by_ref().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
+        let head: Vec<String> = head.take(100).collect::<Result<_, _>>()?;
+        ensure!(head.first().is_some_and(|line| line == "HTTP/1.1 200 OK"), "{head:?}");
+    }
+    Ok(())
+}
+
+// A5
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_and_waits_belong_to_their_credential() -> anyhow::Result<()> {
+    let cluster = secured(1).await?;
+    let file = cluster.dir().join("ci.credential");
+    cluster.succeed(&["clients", "add", "ci", "--file", &file.to_string_lossy()])?;
+    let (admin, token) = (Caller::of(&cluster, 0), CredentialFile::read(&file)?.token.into());
+    let client = Caller { token: Some(token), ..admin.clone() };
+    for (caller, status, body) in [(&admin, 201, "1"), (&client, 200, "2"), (&admin, 201, "1")] {
+        expect(caller, status, "PUT /v1/state?object=job&key=k", &["Idempotency-Key: same"], body)?;
+    }
+
+    expect(&admin, 200, "POST /v1/lock?name=deploy&ttl=1h", &[], "")?;
+    let poll = Pending::start(&cluster, &client, "GET /v1/state?object=job&key=k", 1).await?;
+    let take = Pending::start(&cluster, &client, "POST /v1/lock?name=deploy&ttl=1h", 2).await?;
+    cluster.succeed(&["clients", "remove", "ci"])?;
+    expect(&admin, 200, "PUT /v1/state?object=job&key=k", &[], "\"secret\"")?;
+    watches(&cluster, 0).await?;
+    for answer in [poll.answer(), take.answer()].into_iter().flatten() {
+        // Without an answer, the node has closed the connection.
+        answer.refusal(401)?;
+    }
+    let has_left = async || {
+        let lock = expect(&admin, 200, "GET /v1/lock?name=deploy", &[], "").ok()?;
+        json(&lock).ok().filter(|lock| lock["waiting"] == 0)
+    };
+    cluster.wait("the waiter has left", has_left).await?;
+    cluster.finish().await
+}

@@ -1,0 +1,106 @@
+//! Responses. Their JSON follows that of the command: a `schema`, and 64-bit numbers as strings.
+
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderName, HeaderValue};
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use holdfast_machine::limits::PAGE_MAX;
+use serde_json::{Value, json};
+
+use super::error::{Error, Result};
+use super::query::Query;
+
+pub(super) const JSON: &str = "application/json";
+pub(super) const REVISION: HeaderName = HeaderName::from_static("holdfast-revision");
+
+pub(super) fn typed(kind: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+/// JSON on one line.
+pub(super) fn line(body: &Value) -> Response {
+    typed(JSON, format!("{body}\n").into())
+}
+
+/// An object that is true at a revision.
+pub(super) fn object(schema: &str, revision: u64, mut members: Value) -> Response {
+    members["schema"] = schema.into();
+    members["revision"] = number(revision);
+    let mut response = line(&members);
+    response.headers_mut().insert(REVISION, revision.into());
+    response
+}
+
+/// A 64-bit number, which not every reader of JSON could hold.
+pub(super) fn number(number: impl std::fmt::Display) -> Value {
+    number.to_string().into()
+}
+
+/// Bytes as text, if they are UTF-8.
+pub(super) fn bytes(bytes: &[u8]) -> Value {
+    str::from_utf8(bytes).map_or_else(|_| json!({ "base64": STANDARD.encode(bytes) }), Value::from)
+}
+
+/// The part of a list that a request asks for.
+pub(super) struct Page {
+    pub(super) limit: usize,
+    /// The name or the id of the last item before it; empty for the first page.
+    pub(super) after: String,
+}
+
+impl Page {
+    pub(super) fn of(query: &Query) -> Result<Page> {
+        let limit = query.number("limit", 1..=PAGE_MAX as u64)?;
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(PAGE_MAX);
+        let after = URL_SAFE_NO_PAD.decode(query.text("page").unwrap_or_default()).ok();
+        let after =
+            after.and_then(|after| String::from_utf8(after).ok()).ok_or_else(foreign_page)?;
+        Ok(Page { limit, after })
+    }
+
+    /// For a list in the order of its ids.
+    pub(super) fn after_id(&self) -> Result<i64> {
+        if self.after.is_empty() { Ok(0) } else { self.after.parse().map_err(|_| foreign_page()) }
+    }
+
+    /// Cuts the items after [`Page::after`] to the limit, and returns the `next` of the answer. `more` says whether
+    /// there are items beyond these.
+    pub(super) fn cut<T>(&self, items: &mut Vec<T>, more: bool, name: fn(&T) -> String) -> Value {
+        let more = more || items.len() > self.limit;
+        items.truncate(self.limit);
+        items.last().filter(|_| more).map(|last| URL_SAFE_NO_PAD.encode(name(last))).into()
+    }
+}
+
+fn foreign_page() -> Error {
+    let cause = "page is not the `next` of an answer of this list".to_owned();
+    Error::bad_request(cause, "leave page out for the first page")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page(query: &str) -> Result<Page> {
+        Page::of(&Query::parse(query, &[&["limit", "page"]])?)
+    }
+
+    // H1 G9
+    #[test]
+    fn pages_follow_each_other() -> Result<()> {
+        let (first, mut names) = (page("limit=2")?, vec!["a", "b/ +&", "c"]);
+        let next = first.cut(&mut names, false, |name| (*name).to_owned());
+        let second = page(&format!("page={}", next.as_str().expect("there is more")))?;
+        assert_eq!((names.len(), second.after.as_str(), second.limit), (2, "b/ +&", 1000));
+        assert_eq!(first.cut(&mut names, false, |name| (*name).to_owned()), Value::Null);
+        assert!(second.after_id().is_err() && page("limit=1000").is_ok());
+        for bad in ["limit=0", "limit=1001", "page=2", "page=_w"] {
+            assert!(page(bad).is_err(), "{bad}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,111 @@
+//! The body of a request: a value, byte for byte.
+//!
+//! Its `Content-Type` does not matter, because `curl -d` calls everything a form, and `curl -T` names no type.
+
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::header::{CONTENT_ENCODING, CONTENT_RANGE, EXPECT};
+use axum::http::{HeaderMap, StatusCode};
+use futures::StreamExt as _;
+use holdfast_machine::grouped;
+use holdfast_machine::limits::VALUE_BYTES_MAX;
+use serde::de::IgnoredAny;
+
+use super::error::{Error, Result};
+use crate::runtime::{self, Instant};
+
+/// How long a body may take to arrive: the largest at 1 Mbit/s.
+pub(super) const READ_MAX: Duration = Duration::from_secs(10);
+/// How much of a body that is too large is read and dropped, in bytes. Most clients read the refusal only after they
+/// have sent everything.
+const DROPPED_BYTES_MAX: usize = 16 << 20;
+
+/// Reads a body that may be a value.
+pub(super) async fn read(headers: &HeaderMap, body: Body, deadline: Instant) -> Result<Vec<u8>> {
+    // Such a client sends nothing until the body is polled.
+    if headers.contains_key(EXPECT) && body.size_hint().lower() > VALUE_BYTES_MAX as u64 {
+        return Err(too_large());
+    }
+    let (mut parts, mut bytes, mut length) = (body.into_data_stream(), Vec::new(), 0);
+    while length <= DROPPED_BYTES_MAX {
+        let next = runtime::until(deadline, parts.next()).await.ok_or_else(too_slow)?;
+        let Some(part) = next else { break };
+        let broken = |error| Error::bad_request(format!("read the body: {error}"), "send it again");
+        let part = part.map_err(broken)?;
+        length += part.len();
+        if length <= VALUE_BYTES_MAX {
+            bytes.extend_from_slice(&part);
+        }
+    }
+    if length > VALUE_BYTES_MAX {
+        return Err(too_large());
+    }
+    let help = "send the whole value, without compression";
+    if headers.get_all(CONTENT_ENCODING).iter().any(|coding| coding != "identity") {
+        let (status, cause) = (StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body is encoded");
+        return Err(Error::malformed(status, "BAD_REQUEST", cause.to_owned(), help));
+    }
+    // RFC 9110, section 14.5.
+    if headers.contains_key(CONTENT_RANGE) {
+        return Err(Error::bad_request("the body is a range".to_owned(), help));
+    }
+    Ok(bytes)
+}
+
+/// Why bytes are not JSON; `None` if they are.
+pub(super) fn not_json(bytes: &[u8]) -> Option<String> {
+    match str::from_utf8(bytes) {
+        Ok("") => Some("it is empty".to_owned()),
+        Ok(text) => serde_json::from_str::<IgnoredAny>(text).err().map(|error| error.to_string()),
+        Err(error) => Some(format!("byte {} is not UTF-8", error.valid_up_to() + 1)),
+    }
+}
+
+fn too_large() -> Error {
+    let cause = format!("the body is larger than {} bytes (the limit)", grouped(VALUE_BYTES_MAX));
+    let help = "a stored object may be larger: holdfast object save FILE";
+    Error::malformed(StatusCode::PAYLOAD_TOO_LARGE, "VALUE_TOO_LARGE", cause, help)
+}
+
+fn too_slow() -> Error {
+    let cause = format!("the body did not arrive within {} s", READ_MAX.as_secs());
+    let help = "compute the value first, and then send it";
+    Error::malformed(StatusCode::REQUEST_TIMEOUT, "SLOW_BODY", cause, help)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use futures::stream;
+
+    use super::*;
+
+    async fn length(body: Body, time: Duration) -> std::result::Result<usize, String> {
+        let read = read(&HeaderMap::new(), body, runtime::now() + time).await;
+        read.map(|bytes| bytes.len()).map_err(|error| error.reason().to_owned())
+    }
+
+    // H1 G9
+    #[tokio::test]
+    async fn a_body_is_bounded_in_size_and_time() {
+        let too_large = Err("VALUE_TOO_LARGE".to_owned());
+        assert_eq!(length(vec![0; 1 << 20].into(), READ_MAX).await, Ok(1 << 20));
+        assert_eq!(length(vec![0; (1 << 20) + 1].into(), READ_MAX).await, too_large);
+        let endless = stream::repeat_with(|| io::Result::Ok(vec![0_u8; 1 << 20]));
+        assert_eq!(length(Body::from_stream(endless), READ_MAX).await, too_large);
+        let silent = Body::from_stream(stream::pending::<io::Result<Vec<u8>>>());
+        assert_eq!(length(silent, Duration::ZERO).await, Err("SLOW_BODY".to_owned()));
+    }
+
+    // H1
+    #[test]
+    fn json_is_what_the_command_takes() {
+        assert_eq!(not_json(b" {\"a\": [1]}\n"), None);
+        assert_eq!(not_json(format!("{}{}", "[".repeat(9999), "]".repeat(9999)).as_bytes()), None);
+        for bad in [&b""[..], b"hello", b"1 2", b"\"\xff\"", "\u{feff}1".as_bytes()] {
+            assert!(not_json(bad).is_some(), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! One request, and its way to the cluster: the check of its role, a read, or a write.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
+use axum::response::{IntoResponse as _, Response};
+use holdfast_machine::keyed::{self, Key, Write};
+use holdfast_machine::{Fault, State, trust};
+use tokio::sync::Semaphore;
+
+use super::error::{Error, Result};
+use super::query::{Known, Query};
+use super::{body, headers, wait};
+use crate::grpc::access::caller::Caller;
+use crate::grpc::access::guard::Check;
+use crate::grpc::access::link;
+use crate::grpc::access::rules::Ruled;
+use crate::grpc::{self, Calls};
+use crate::node::Node;
+use crate::runtime::{self, Instant};
+
+/// How long a read or a write may wait for a quorum unless the request says, in milliseconds: several elections.
+const TIMEOUT_MS_DEFAULT: u64 = 5000;
+const TIMEOUT_MS_MIN: u64 = 10;
+const TIMEOUT_MS_MAX: u64 = 60_000;
+
+/// What all requests to one node share.
+pub(super) struct Api {
+    pub(super) calls: Calls,
+    /// One permit for each further request that may wait.
+    pub(super) waiting: Semaphore,
+    /// The senders that have no write in progress, each with its last seq. There are as many as there have been
+    /// writes at one time.
+    senders: Mutex<Vec<(u64, u64)>>,
+}
+
+/// A request whose query and body have been read.
+pub(super) struct Call {
+    pub(super) api: Arc<Api>,
+    pub(super) head: Parts,
+    pub(super) query: Query,
+    pub(super) body: Vec<u8>,
+    pub(super) namespace: String,
+    /// `None` if the node is not secured.
+    pub(super) caller: Option<Arc<Caller>>,
+    pub(super) remote: IpAddr,
+    /// For each read or write.
+    pub(super) timeout_ms: u64,
+}
+
+/// The answer to the write of a request.
+pub(super) struct Written {
+    pub(super) outcome: keyed::Outcome,
+    pub(super) revision: u64,
+    /// Whether the request has an idempotency key.
+    pub(super) has_key: bool,
+    /// Whether an earlier copy had this outcome.
+    pub(super) is_repeat: bool,
+}
+
+/// A sender with a write in progress. It becomes free again even if the caller hangs up.
+struct Sender<'a>(&'a Api, (u64, u64));
+
+impl Api {
+    pub(super) fn new(node: &Arc<Node>) -> Api {
+        let (waiting, senders) = (Semaphore::new(wait::WAITING_MAX), Mutex::default());
+        Api { calls: Calls(Arc::clone(node)), waiting, senders }
+    }
+
+    /// Carries out a write that has no idempotency key.
+    pub(super) async fn write(
+        &self,
+        owner: Option<u64>,
+        write: Write,
+        timeout_ms: u64,
+    ) -> Result<(keyed::Reply, u64)> {
+        let (sender, last) = self.senders().pop().unwrap_or_else(|| (rand::random(), 0));
+        let _busy = Sender(self, (sender, last + 1));
+        let command = keyed::Command { key: Key::Numbered { sender, seq: last + 1 }, owner, write };
+        Ok(self.calls.write_keyed(command, timeout_ms).await?)
+    }
+
+    fn senders(&self) -> MutexGuard<'_, Vec<(u64, u64)>> {
+        self.senders.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Drop for Sender<'_> {
+    fn drop(&mut self) {
+        self.0.senders().push(self.1);
+    }
+}
+
+impl Call {
+    pub(super) async fn receive(api: Arc<Api>, known: Known, request: Request) -> Result<Call> {
+        let remote = link::of(&request).remote.ip().to_canonical();
+        let (head, body) = request.into_parts();
+        let body = body::read(&head.headers, body, runtime::now() + body::READ_MAX).await?;
+        if head.method != Method::PUT && !body.is_empty() {
+            let help = "parameters go into the query; curl puts them there with --url-query";
+            return Err(Error::bad_request("this route takes no body".to_owned(), help));
+        }
+        let query = Query::parse(head.uri.query().unwrap_or_default(), known)?;
+        let caller = head.extensions.get::<Arc<Caller>>().cloned();
+        let own = caller.as_deref().and_then(Caller::credential).map(|it| &it.namespaces[..]);
+        let namespace = match (query.name("namespace")?, own) {
+            (Some(named), _) => named,
+            (None, Some([only])) => only.clone(),
+            (None, _) => grpc::NAMESPACE_DEFAULT.to_owned(),
+        };
+        let timeout_ms = query.millis("timeout", TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX)?;
+        let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
+        Ok(Call { api, head, query, body, namespace, caller, remote, timeout_ms })
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        &self.api.calls.0
+    }
+
+    /// The check that this call of gRPC would have to pass.
+    pub(super) fn rule(&self, name: &'static str, request: &impl Ruled) -> Option<Check> {
+        self.api.calls.demand(name, self.caller.clone(), request, || self.deadline())
+    }
+
+    /// Runs a check, and writes its audit line.
+    pub(super) async fn pass(&self, rule: Option<&Check>) -> Result<()> {
+        if let Some(rule) = rule {
+            rule.run().await?;
+            rule.audit();
+        }
+        Ok(())
+    }
+
+    /// The state that the caller may see: linearizable, unless the request says `local`.
+    pub(super) async fn read(&self, rule: Option<&Check>) -> Result<State> {
+        self.pass(rule).await?;
+        let read = self.node().read(self.query.flag("local")?, self.deadline()).await;
+        let state = read.map_err(|failed| self.node().read_failed(failed))?;
+        // The read may have waited for this node to catch up with the removal of its caller.
+        rule.map_or(Ok(()), |rule| rule.check_present(&state))?;
+        Ok(state)
+    }
+
+    /// The result of a query of the state.
+    pub(super) fn checked<T>(&self, result: std::result::Result<T, Fault>) -> Result<T> {
+        Ok(self.api.calls.checked(result)?)
+    }
+
+    /// Carries out the write that the request asks for, under its idempotency key if it has one.
+    pub(super) async fn write(&self, write: Write) -> Result<Written> {
+        let (key, owner) = (headers::idempotency_key(&self.head.headers)?, self.owner());
+        let (keyed::Reply { outcome, is_repeat }, revision) = match &key {
+            None => self.api.write(owner, write, self.timeout_ms).await?,
+            Some(key) => {
+                let command = keyed::Command { key: self.named(key), owner, write };
+                self.api.calls.write_keyed(command, self.timeout_ms).await?
+            }
+        };
+        Ok(Written { outcome, revision, has_key: key.is_some(), is_repeat })
+    }
+
+    /// The id of the caller's credential.
+    pub(super) fn owner(&self) -> Option<u64> {
+        let credential = self.caller.as_deref().and_then(Caller::credential);
+        credential.map(|credential| trust::id_of(&credential.hash))
+    }
+
+    fn deadline(&self) -> Instant {
+        runtime::now() + Duration::from_millis(self.timeout_ms)
+    }
+
+    /// Hashes all that decides what the request does. Nodes of all releases must get the same hashes.
+    fn named(&self, key: &[u8]) -> Key {
+        let mut hasher = blake3::Hasher::new();
+        let mut add = |name: &str, bytes: &[u8]| {
+            let length = (bytes.len() as u64).to_le_bytes();
+            hasher.update(name.as_bytes()).update(b"=").update(&length).update(bytes);
+        };
+        add(self.head.method.as_str(), self.head.uri.path().as_bytes());
+        add("namespace", self.namespace.as_bytes());
+        let parameters =
+            self.query.all().filter(|(name, _)| !matches!(*name, "namespace" | "timeout"));
+        parameters.for_each(|(name, value)| add(name, value.as_bytes()));
+        for name in [IF_MATCH, IF_NONE_MATCH] {
+            let lines = self.head.headers.get_all(&name);
+            lines.iter().for_each(|line| add(name.as_str(), line.as_bytes()));
+        }
+        add("body", &self.body);
+        add("idempotency-key", key);
+        let (mut hash, mut request) = ([0; 8], [0; 16]);
+        hasher.finalize_xof().fill(&mut request);
+        blake3::Hasher::new().update(key).finalize_xof().fill(&mut hash);
+        Key::Named { hash: u64::from_le_bytes(hash), request }
+    }
+}
+
+impl Written {
+    /// The response for this outcome, which says whether an earlier request had it.
+    pub(super) fn respond(&self, answer: Result<Response>) -> Response {
+        let mut response = answer.into_response();
+        if self.has_key && self.is_repeat {
+            response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
+        }
+        response
+    }
+}

@@ -1,0 +1,266 @@
+//! Errors as `{code, cause, help}`, and the one map to them from gRPC statuses.
+//!
+//! `code` is the word that the command prints for the same error, where it has one. `reason` is finer, and that of
+//! gRPC where there is one. `applied` is `no`, or `unknown` for a write that may have been carried out.
+
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
+
+use super::answer;
+use crate::measures::Measures;
+use crate::web::guard::Refused;
+
+pub(super) type Result<T> = std::result::Result<T, Error>;
+
+const TRY_ELSEWHERE: &str = "try again, here or at another node";
+const CHECK_REQUEST: &str = "correct the request; /v1/openapi.json describes it";
+
+/// Why a request has no answer, or the answer no.
+#[derive(Debug)]
+pub(crate) struct Error(Box<Parts>);
+
+#[derive(Debug)]
+struct Parts {
+    status: StatusCode,
+    headers: HeaderMap,
+    body: Value,
+    /// Its label among the refusals in the metrics, unless it is an answer or was counted where it arose.
+    label: Option<&'static str>,
+}
+
+impl Error {
+    /// An error of a request that was not applied.
+    pub(super) fn new(
+        status: StatusCode,
+        (code, reason): (&str, &str),
+        cause: String,
+        help: &str,
+    ) -> Error {
+        let body = json!({
+            "schema": "holdfast.error/v1",
+            "code": code,
+            "reason": reason,
+            "cause": cause,
+            "help": help,
+            "applied": "no",
+        });
+        Error(Box::new(Parts { status, headers: HeaderMap::new(), body, label: None }))
+    }
+
+    /// A request that is wrong whatever the state is.
+    pub(super) fn malformed(
+        status: StatusCode,
+        reason: &'static str,
+        cause: String,
+        help: impl AsRef<str>,
+    ) -> Error {
+        Error::new(status, ("bad-request", reason), cause, help.as_ref()).counted(reason)
+    }
+
+    pub(super) fn bad_request(cause: String, help: impl AsRef<str>) -> Error {
+        Error::malformed(StatusCode::BAD_REQUEST, "BAD_REQUEST", cause, help)
+    }
+
+    pub(super) fn absent(cause: String, help: &str) -> Error {
+        Error::new(StatusCode::NOT_FOUND, ("absent", "ABSENT"), cause, help)
+    }
+
+    pub(super) fn not_ready(reason: &str, cause: String) -> Error {
+        Error::unavailable(("not-ready", reason), cause, TRY_ELSEWHERE)
+    }
+
+    pub(super) fn unavailable(names: (&str, &str), cause: String, help: &str) -> Error {
+        Error::new(StatusCode::SERVICE_UNAVAILABLE, names, cause, help).header(RETRY_AFTER, "1")
+    }
+
+    /// Something that cannot happen did.
+    pub(super) fn bug(cause: String) -> Error {
+        let help = "please report this with the request and the node's log";
+        Error::new(StatusCode::INTERNAL_SERVER_ERROR, ("bug", "BUG"), cause, help)
+            .field("applied", "unknown".into())
+    }
+
+    /// The error for a request that has made a write before this failure. It cannot say that nothing was applied.
+    pub(super) fn after_a_write(self) -> Error {
+        if self.0.status != StatusCode::SERVICE_UNAVAILABLE {
+            return self;
+        }
+        let (status, code, help) = translate("OUTCOME_UNKNOWN", Code::Unknown);
+        Error::new(status, (code, "OUTCOME_UNKNOWN"), self.cause().to_owned(), help)
+            .field("applied", "unknown".into())
+    }
+
+    /// Adds or replaces a member of the JSON object.
+    pub(super) fn field(mut self, name: &str, value: Value) -> Error {
+        self.0.body[name] = value;
+        self
+    }
+
+    pub(super) fn header(mut self, name: HeaderName, value: &str) -> Error {
+        self.0.headers.insert(name, HeaderValue::from_str(value).expect("it is visible ASCII"));
+        self
+    }
+
+    /// Makes it count as a refusal in the metrics.
+    pub(super) fn counted(mut self, label: &'static str) -> Error {
+        self.0.label = Some(label);
+        self
+    }
+
+    pub(super) fn count(&self, measures: &Measures) {
+        if let Some(label) = self.0.label {
+            measures.refused(label);
+        }
+    }
+
+    pub(super) fn reason(&self) -> &str {
+        self.0.body["reason"].as_str().unwrap_or_default()
+    }
+
+    pub(super) fn cause(&self) -> &str {
+        self.0.body["cause"].as_str().unwrap_or_default()
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let Parts { status, headers, body, .. } = *self.0;
+        let mut response = answer::line(&body);
+        *response.status_mut() = status;
+        response.headers_mut().extend(headers);
+        response
+    }
+}
+
+impl From<Refused> for Error {
+    fn from(Refused { code, cause, help }: Refused) -> Error {
+        let reason = code.to_uppercase().replace('-', "_");
+        Error::new(Refused::STATUS, (code, &reason), cause, &help)
+    }
+}
+
+impl From<Status> for Error {
+    fn from(status: Status) -> Error {
+        let (info, message) = (status.get_details_error_info(), status.message());
+        let Some(info) = info else {
+            return match status.code() == Code::Cancelled {
+                true => Error::bad_request(message.to_owned(), "send the request again"),
+                false => Error::bug(message.to_owned()),
+            };
+        };
+        let reason = info.reason.as_str();
+        let (status, code, help) = translate(reason, status.code());
+        let cause = match reason {
+            "TLS_REQUIRED" => "this cluster is secured, and refuses plain text",
+            // The rest is advice for clients of gRPC.
+            "OUTCOME_UNKNOWN" | "UNAUTHENTICATED" | "UPGRADE_PENDING" | "LEASE_LOST"
+            | "COMPACTED" => message.rsplit_once("; ").map_or(message, |(cause, _)| cause),
+            _ => message,
+        };
+        let applied = info.metadata.get("applied").map_or("unknown", String::as_str);
+        let error = match status {
+            StatusCode::SERVICE_UNAVAILABLE => {
+                Error::unavailable((code, reason), cause.into(), help)
+            }
+            StatusCode::UNAUTHORIZED => Error::new(status, (code, reason), cause.into(), help)
+                .header(WWW_AUTHENTICATE, "Bearer"),
+            _ => Error::new(status, (code, reason), cause.into(), help),
+        };
+        error.field("applied", applied.into())
+    }
+}
+
+/// The status, the code and the help for a reason of gRPC.
+fn translate(reason: &str, code: Code) -> (StatusCode, &'static str, &'static str) {
+    let (status, code, help) = match (reason, code) {
+        ("TLS_REQUIRED", _) => (
+            401,
+            "unauthenticated",
+            "use https and a token; holdfast clients add NAME --format curl writes a configuration",
+        ),
+        ("UNAUTHENTICATED" | "CREDENTIAL_REMOVED", _) => (
+            401,
+            "unauthenticated",
+            "send Authorization: Bearer TOKEN; holdfast clients add NAME --format curl writes a configuration",
+        ),
+        (_, Code::PermissionDenied) => (
+            403,
+            "forbidden",
+            "check the namespace, and use a credential with the right role; holdfast clients list shows them",
+        ),
+        ("OUTCOME_UNKNOWN", _) => (
+            504,
+            "outcome-unknown",
+            "repeat the request with the same Idempotency-Key; without a key, read first to see whether it was applied",
+        ),
+        ("NO_LEADER", _) => (503, "no-quorum", "try another node; /v1/status says what is wrong"),
+        ("OVERLOADED", _) => (503, "overloaded", TRY_ELSEWHERE),
+        ("UPGRADE_PENDING", _) => {
+            (503, "not-ready", "upgrade all nodes; until then /v1 only reads")
+        }
+        (_, Code::Unavailable) => (503, "not-ready", TRY_ELSEWHERE),
+        ("QUOTA_FULL", _) => (507, "quota-full", "delete data; see holdfast help quota-full"),
+        ("DISK_FULL", _) => (507, "disk-full", "free disk space; see holdfast help disk-full"),
+        ("KEY_REUSED", _) => (422, "key-reused", "use a new Idempotency-Key for each request"),
+        ("TOO_MANY_KEYS", _) => (
+            429,
+            "limit-reached",
+            "wait for keys to expire after an hour, or send the request without an Idempotency-Key",
+        ),
+        ("LOCK_LOST", _) => (409, "stale-fence", "stop the work, and take the lock again"),
+        ("LEASE_LOST", _) => (
+            409,
+            "lease-lost",
+            "stop the work, and take the lock again; if you send an Idempotency-Key, use a new one",
+        ),
+        (_, Code::ResourceExhausted) => (429, "limit-reached", "try again later"),
+        (_, Code::InvalidArgument) => (400, "bad-request", CHECK_REQUEST),
+        _ => (409, "refused", "follow the cause, or try again later"),
+    };
+    (StatusCode::from_u16(status).expect("it has three digits"), code, help)
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic_types::ErrorDetails;
+
+    use super::*;
+
+    fn translated(code: Code, reason: &str, applied: &str) -> (u16, Value) {
+        let metadata = [("applied".to_owned(), applied.to_owned())];
+        let details = ErrorDetails::with_error_info(reason, "holdfast", metadata);
+        let Error(parts) = Status::with_error_details(code, "what; advice", details).into();
+        (parts.status.as_u16(), parts.body)
+    }
+
+    // H1 G5
+    #[test]
+    fn only_an_unknown_outcome_and_a_bug_may_have_been_applied() {
+        for (code, reason, applied, status, word) in [
+            (Code::Unknown, "OUTCOME_UNKNOWN", "unknown", 504, "outcome-unknown"),
+            (Code::Unavailable, "NO_LEADER", "no", 503, "no-quorum"),
+            (Code::Unavailable, "STOPPING", "no", 503, "not-ready"),
+            (Code::ResourceExhausted, "OVERLOADED", "no", 503, "overloaded"),
+            (Code::ResourceExhausted, "QUOTA_FULL", "no", 507, "quota-full"),
+            (Code::ResourceExhausted, "DISK_FULL", "no", 507, "disk-full"),
+            (Code::ResourceExhausted, "TOO_MANY_KEYS", "no", 429, "limit-reached"),
+            (Code::FailedPrecondition, "CREDENTIAL_REMOVED", "no", 401, "unauthenticated"),
+            (Code::FailedPrecondition, "OTHER_SLOTS", "no", 409, "refused"),
+        ] {
+            let (found, body) = translated(code, reason, applied);
+            assert_eq!(
+                json!([found, body["code"], body["applied"]]),
+                json!([status, word, applied])
+            );
+        }
+        assert_eq!(translated(Code::Unknown, "OUTCOME_UNKNOWN", "unknown").1["cause"], "what");
+        let Error(late) = Error::not_ready("STOPPING", String::new()).after_a_write();
+        assert_eq!((late.status.as_u16(), &late.body["applied"]), (504, &json!("unknown")));
+        let Error(bug) = Status::internal("damaged").into();
+        assert_eq!((bug.status.as_u16(), &bug.body["applied"]), (500, &json!("unknown")));
+    }
+}

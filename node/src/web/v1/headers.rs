@@ -1,0 +1,125 @@
+//! Entity tags with their conditions (RFC 9110, sections 8.8.3 and 13), and `Idempotency-Key`.
+//!
+//! The tag of a value is the revision that wrote it. A restored cluster counts on from above all revisions of the old
+//! one, so a tag from before the restore matches only the very value that it was given for.
+
+use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
+use axum::http::{HeaderMap, HeaderName};
+use holdfast_machine::keyed::{Conditions, REVISIONS_MAX, Revisions};
+
+use super::error::{Error, Result};
+use super::query::digits;
+
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// Longest idempotency key, in bytes. It is the limit of other APIs that have this header.
+const KEY_BYTES_MAX: usize = 255;
+
+pub(super) fn etag(mod_revision: u64) -> String {
+    format!("\"{mod_revision}\"")
+}
+
+pub(super) fn conditions(headers: &HeaderMap) -> Result<Conditions> {
+    let conditions = Conditions {
+        one_of: revisions(headers, &IF_MATCH)?,
+        none_of: revisions(headers, &IF_NONE_MATCH)?,
+    };
+    let listed = conditions.listed();
+    if listed > REVISIONS_MAX {
+        let cause = format!("the conditions list {listed} tags; the limit is {REVISIONS_MAX}");
+        return Err(Error::bad_request(cause, "name the tag that you have read"));
+    }
+    Ok(conditions)
+}
+
+/// The revisions that a header can match.
+fn revisions(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Revisions>> {
+    let lines: Vec<&[u8]> = headers.get_all(name).iter().map(|line| line.as_bytes()).collect();
+    if lines.is_empty() {
+        return Ok(None);
+    }
+    let list = String::from_utf8_lossy(&lines.join(&b',')).into_owned();
+    if list.trim() == "*" {
+        return Ok(Some(Revisions::Any));
+    }
+    let Some(tags) = tags(&list).filter(|tags| !tags.is_empty()) else {
+        let help = "send *, or the ETag of the value with its quotes, such as \"12\"";
+        return Err(Error::bad_request(format!("{name} is not a list of entity tags"), help));
+    };
+    // `If-Match` compares strongly, so a weak tag never matches it.
+    let comparable = tags.into_iter().filter(|(is_weak, _)| !is_weak || name != IF_MATCH);
+    let revision = |(_, tag): (bool, &str)| digits(tag).filter(|it| it.to_string() == tag);
+    Ok(Some(Revisions::Listed(comparable.filter_map(revision).collect())))
+}
+
+/// Each tag of a list, and whether it is weak. A number may lack its quotes, because shells remove them.
+fn tags(mut list: &str) -> Option<Vec<(bool, &str)>> {
+    let mut tags = Vec::new();
+    loop {
+        list = list.trim_start_matches([' ', '\t', ',']);
+        if list.is_empty() {
+            return Some(tags);
+        }
+        let weak = list.strip_prefix("W/");
+        let (tag, rest) = match weak.unwrap_or(list).strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => Some(list.split_at(list.find([' ', '\t', ',']).unwrap_or(list.len())))
+                .filter(|(tag, _)| digits(tag).is_some())?,
+        };
+        tags.push((weak.is_some(), tag));
+        list = rest.trim_start();
+        if !list.is_empty() && !list.starts_with(',') {
+            return None;
+        }
+    }
+}
+
+/// The key as it was sent.
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Vec<u8>>> {
+    let mut lines = headers.get_all(IDEMPOTENCY_KEY).iter().map(|line| line.as_bytes());
+    let Some(key) = lines.next() else { return Ok(None) };
+    let is_valid = (1..=KEY_BYTES_MAX).contains(&key.len()) && key.iter().all(u8::is_ascii_graphic);
+    if is_valid && lines.next().is_none() {
+        return Ok(Some(key.to_vec()));
+    }
+    let help =
+        format!("send one key of 1 to {KEY_BYTES_MAX} visible ASCII characters, such as a UUID");
+    Err(Error::bad_request("the Idempotency-Key is not valid".to_owned(), help))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(name: &'static str, lines: &[&str]) -> HeaderMap {
+        let line = |line: &&str| (HeaderName::from_static(name), line.parse().expect("a value"));
+        lines.iter().map(line).collect()
+    }
+
+    // H1
+    #[test]
+    fn tags_are_compared_as_the_standard_says() -> Result<()> {
+        let one_of = |lines: &[&str]| conditions(&headers("if-match", lines)).map(|it| it.one_of);
+        let listed = |all: &[u64]| Some(Revisions::Listed(all.to_vec()));
+        assert_eq!(one_of(&[])?, None);
+        assert_eq!(one_of(&["*"])?, Some(Revisions::Any));
+        assert_eq!(one_of(&["\"1\" ,, \"a,b\",2", "\"3\""])?, listed(&[1, 2, 3]));
+        assert_eq!(one_of(&["W/\"1\", \"01\", \"+1\", \"\""])?, listed(&[]), "none can match");
+        let weak = conditions(&headers("if-none-match", &["W/\"1\""]))?;
+        assert_eq!(weak.none_of, listed(&[1]));
+        for bad in ["", ",", "\"1", "abc", "W/1", "\"1\" \"2\"", "\"1\"x", "*, \"1\""] {
+            assert!(one_of(&[bad]).is_err(), "{bad:?}");
+        }
+        assert!(one_of(&["1"; 64]).is_ok() && one_of(&["1"; 65]).is_err());
+        Ok(())
+    }
+
+    // H1 G9
+    #[test]
+    fn a_key_is_one_short_word() {
+        let is_valid = |lines: &[&str]| idempotency_key(&headers(IDEMPOTENCY_KEY, lines)).is_ok();
+        assert!(is_valid(&[]) && is_valid(&[&"k".repeat(255)]));
+        for bad in [&[""][..], &["a b"], &["a", "a"], &[&"k".repeat(256)]] {
+            assert!(!is_valid(bad), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Locks: reading them, and taking, renewing and releasing one by its name and fence.
+//!
+//! While a request waits for a lock, the node renews its lease.
+//!
+//! Invariant: an answer with a fence comes from a write of this very request. A repeated request therefore renews the
+//! lock, and never reports one that was lost in the meantime.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
+use axum::response::Response;
+use holdfast_machine::State;
+use holdfast_machine::keyed::{self, LockOutcome, LockWrite, Outcome, Write};
+use holdfast_machine::limits::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
+use holdfast_machine::locks::{self, Held, Party, Requester, Slots, Want};
+use holdfast_proto::v1;
+use serde_json::{Value, json};
+
+use super::answer::{self, Page, number};
+use super::call::{Api, Call, Written};
+use super::error::{Error, Result};
+use super::query::{self, Query};
+use super::wait::{self, Subject};
+use crate::grpc::access::guard::Check;
+use crate::runtime::{self, Instant};
+
+/// A waiter's lease is renewed this many times in its ttl.
+const RENEWALS_PER_TTL: u32 = 3;
+
+/// What a write to a lock did, and its revision.
+type Standing = (LockOutcome, u64);
+
+/// One lock, as a request writes to it.
+#[derive(Clone)]
+struct Target {
+    api: Arc<Api>,
+    namespace: String,
+    name: String,
+    timeout_ms: u64,
+}
+
+/// Ends a waiter's lease if its request ends without an answer about the lock.
+struct Cleanup(Option<(Target, u64)>);
+
+pub(super) async fn list(call: Call) -> Result<Response> {
+    let page = Page::of(&call.query)?;
+    let request = v1::ListLocksRequest { namespace: call.namespace.clone(), ..Default::default() };
+    let render = |state: &State| {
+        let (mut found, more) = call.checked(locks::list(state, &call.namespace, &page.after))?;
+        let next = page.cut(&mut found, more, |lock| lock.name.clone());
+        let members =
+            json!({ "locks": Value::from_iter(found.iter().map(describe)), "next": next });
+        Ok(answer::object("holdfast.locks/v1", state.header().revision, members))
+    };
+    wait::view(&call, call.rule("ListLocks", &request), Subject::Locks(None), &render).await
+}
+
+pub(super) async fn get(call: Call) -> Result<Response> {
+    let name = call.query.required_name("name")?;
+    let render = |state: &State| {
+        let Some(lock) = call.checked(locks::get(state, &call.namespace, &name))? else {
+            let cause = format!("nobody holds or awaits lock {name}");
+            return Err(Error::absent(cause, "POST takes it, and /v1/locks lists those in use"));
+        };
+        Ok(answer::object("holdfast.lock/v1", state.header().revision, describe(&lock)))
+    };
+    wait::view(&call, reading(&call), Subject::Locks(Some(&name)), &render).await
+}
+
+pub(super) async fn take(call: Call) -> Result<Response> {
+    let (target, query) = (Target::of(&call)?, &call.query);
+    let ttl_ms = ttl_ms(query)?.ok_or_else(|| query::missing("ttl", "30s"))?;
+    let (want, wait) = (want(query)?, wait::duration(query)?.unwrap_or_default());
+    let host = query.text("host").map_or_else(|| call.remote.to_string(), str::to_owned);
+    let label = query.text("label").unwrap_or_default().to_owned();
+    let (namespace, name) = (call.namespace.clone(), target.name.clone());
+    let request = v1::AcquireRequest { namespace, name, ..Default::default() };
+    call.pass(call.rule("Acquire", &request).as_ref()).await?;
+    let (waits, end) = (!wait.is_zero(), runtime::now() + wait);
+    let _place = waits.then(|| wait::place(&call.api.waiting)).transpose()?;
+    let requester = Requester { host, pid: 0, label };
+    let written =
+        call.write(target.write(LockWrite::Take { want, ttl_ms, waits, requester })).await?;
+    let mut standing = target.present(&call, &written, None).await?;
+    if let (LockOutcome::Waiting { lease, .. }, _) = standing {
+        // With a key, the lease stays for a retry, which keeps its place in the queue.
+        let mut cleanup = Cleanup((!written.has_key).then(|| (target.clone(), lease)));
+        standing = target.wait(&call, standing, end).await?;
+        cleanup.0 = None;
+    }
+    Ok(written.respond(target.answer(standing)))
+}
+
+pub(super) async fn renew(call: Call) -> Result<Response> {
+    let (target, fence, ttl_ms) = (Target::of(&call)?, fence(&call.query)?, ttl_ms(&call.query)?);
+    let rule = |lease_id| {
+        let namespace = call.namespace.clone();
+        call.rule("KeepAlive", &v1::KeepAliveRequest { namespace, lease_id, ..Default::default() })
+    };
+    let state = call.read(rule(0).as_ref()).await?;
+    let lease = call.checked(locks::holder(&state, &call.namespace, &target.name, fence))?;
+    let lease = lease.ok_or_else(|| target.lost(fence))?;
+    call.pass(rule(lease).as_ref()).await?;
+    let written = call.write(target.write(LockWrite::Renew { lease, ttl_ms })).await?;
+    Ok(written.respond(target.answer(target.present(&call, &written, ttl_ms).await?)))
+}
+
+pub(super) async fn release(call: Call) -> Result<Response> {
+    let (target, token) = (Target::of(&call)?, fence(&call.query)?);
+    let (namespace, name) = (call.namespace.clone(), target.name.clone());
+    let request = v1::ReleaseLockRequest { context: None, namespace, name, token };
+    call.pass(call.rule("ReleaseLock", &request).as_ref()).await?;
+    let written = call.write(target.write(LockWrite::Release { token })).await;
+    let written =
+        written.map_err(|it| if it.reason() == "LOCK_LOST" { target.lost(token) } else { it })?;
+    Ok(written.respond(target.answer((of_lock(written.outcome)?, written.revision))))
+}
+
+/// The rule for reading one lock.
+pub(super) fn reading(call: &Call) -> Option<Check> {
+    let request = v1::GetLockRequest { namespace: call.namespace.clone(), ..Default::default() };
+    call.rule("GetLock", &request)
+}
+
+impl Target {
+    fn of(call: &Call) -> Result<Target> {
+        if [IF_MATCH, IF_NONE_MATCH].iter().any(|name| call.head.headers.contains_key(name)) {
+            let cause = "a lock has no ETag".to_owned();
+            return Err(Error::bad_request(cause, "leave If-Match and If-None-Match out"));
+        }
+        let (api, name) = (Arc::clone(&call.api), call.query.required_name("name")?);
+        Ok(Target { api, namespace: call.namespace.clone(), name, timeout_ms: call.timeout_ms })
+    }
+
+    fn write(&self, write: LockWrite) -> Write {
+        Write::Lock(keyed::Lock {
+            namespace: self.namespace.clone(),
+            name: self.name.clone(),
+            write,
+        })
+    }
+
+    /// Makes a further write for a request that has a lease already.
+    async fn send(&self, owner: Option<u64>, write: LockWrite) -> Result<Standing> {
+        let written = self.api.write(owner, self.write(write), self.timeout_ms).await;
+        let (reply, revision) = written.map_err(Error::after_a_write)?;
+        Ok((of_lock(reply.outcome)?, revision))
+    }
+
+    /// The outcome of a take or a renewal. If that is an earlier one, its lease is renewed first.
+    async fn present(
+        &self,
+        call: &Call,
+        written: &Written,
+        ttl_ms: Option<u64>,
+    ) -> Result<Standing> {
+        let outcome = of_lock(written.outcome)?;
+        if let LockOutcome::Held { lease, .. } | LockOutcome::Waiting { lease, .. } = outcome
+            && written.is_repeat
+        {
+            return self.send(call.owner(), LockWrite::Renew { lease, ttl_ms }).await;
+        }
+        Ok((outcome, written.revision))
+    }
+
+    /// Keeps a waiter in the queue until it holds the lock, or until `end`.
+    async fn wait(&self, call: &Call, mut standing: Standing, end: Instant) -> Result<Standing> {
+        while let (LockOutcome::Waiting { lease, ttl_ms }, mut revision) = standing {
+            let renewal = runtime::now() + Duration::from_millis(ttl_ms) / RENEWALS_PER_TTL;
+            let grant = Subject::Grant(&self.name, lease);
+            // The next write tells how the lease stands, even if this node cannot watch it.
+            let ended = grant.changes(call, &mut revision, renewal.min(end)).await.err();
+            let stop = ended.filter(|error| error.reason() == "STOPPING");
+            let write = match stop.is_some() || runtime::now() >= end {
+                true => LockWrite::GiveUp { lease },
+                false => LockWrite::Renew { lease, ttl_ms: None },
+            };
+            standing = self.send(call.owner(), write).await?;
+            if let (LockOutcome::Taken, Some(stop)) = (standing.0, stop) {
+                return Err(stop);
+            }
+        }
+        Ok(standing)
+    }
+
+    fn answer(&self, (outcome, revision): Standing) -> Result<Response> {
+        let name = &self.name;
+        let conflict =
+            |names, cause, help| Err(Error::new(StatusCode::CONFLICT, names, cause, help));
+        match outcome {
+            LockOutcome::Held { token, slot, ttl_ms, .. } => {
+                let members = json!({ "lock": name, "fence": number(token), "slot": number(slot), "ttl_ms": ttl_ms });
+                let mut response = answer::object("holdfast.lock-grant/v1", revision, members);
+                response.headers_mut().insert("holdfast-fence", token.into());
+                Ok(response)
+            }
+            LockOutcome::Released => {
+                let members = json!({ "lock": name, "released": true });
+                Ok(answer::object("holdfast.lock-release/v1", revision, members))
+            }
+            LockOutcome::Taken | LockOutcome::Waiting { .. } => conflict(
+                ("lock-taken", "LOCK_TAKEN"),
+                format!("others hold lock {name}, or wait for it"),
+                "wait for it with wait=1m; GET shows who holds it",
+            ),
+            LockOutcome::Foreign => conflict(
+                ("not-owner", "FOREIGN_LEASE"),
+                format!("lock {name} was not taken over HTTP"),
+                "the program that took it renews it",
+            ),
+        }
+    }
+
+    fn lost(&self, fence: u64) -> Error {
+        let cause = format!("fence {fence} does not hold lock {}", self.name);
+        let help = "stop the work: the lock has expired or was released";
+        Error::new(StatusCode::CONFLICT, ("lease-lost", "LOCK_LOST"), cause, help)
+    }
+}
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        let Some((target, lease)) = self.0.take() else { return };
+        // If these writes fail, the lease expires. They name no owner, whose removal may be the cause.
+        runtime::spawn(async move {
+            let left = target.send(None, LockWrite::GiveUp { lease }).await;
+            if let Ok((LockOutcome::Held { token, .. }, _)) = left {
+                drop(target.send(None, LockWrite::Release { token }).await);
+            }
+        });
+    }
+}
+
+fn of_lock(outcome: Outcome) -> Result<LockOutcome> {
+    match outcome {
+        Outcome::Lock(outcome) => Ok(outcome),
+        Outcome::Value(other) => Err(Error::bug(format!("a write to a lock gave {other:?}"))),
+    }
+}
+
+fn ttl_ms(query: &Query) -> Result<Option<u64>> {
+    query.millis("ttl", LEASE_TTL_MS_MIN..=LEASE_TTL_MS_MAX)
+}
+
+fn fence(query: &Query) -> Result<u64> {
+    query.any_number("fence")?.ok_or_else(|| query::missing("fence", "NUMBER"))
+}
+
+fn want(query: &Query) -> Result<Want> {
+    query.apart("slots", &["capacity", "weight"])?;
+    match (query.any_number("capacity")?, query.any_number("weight")?) {
+        (Some(capacity), weight) => Ok(Want::Units { capacity, weight: weight.unwrap_or(1) }),
+        (None, Some(_)) => Err(query::missing("capacity", "NUMBER")),
+        (None, None) => Ok(Want::Slots(Slots::Count(query.any_number("slots")?.unwrap_or(1)))),
+    }
+}
+
+fn describe(lock: &Held) -> Value {
+    let party = |lease: u64, party: &Party| {
+        let who = party.requester.as_ref();
+        json!({
+            "lease": number(lease),
+            "weight": party.weight.or(lock.capacity).map(number),
+            "host": who.map(|who| &who.host),
+            "pid": who.map(|who| who.pid),
+            "label": who.map(|who| &who.label),
+            "since_unix_ms": (party.since_wall_ms > 0).then(|| number(party.since_wall_ms)),
+        })
+    };
+    let holders = lock.holders.iter().map(|holder| {
+        let mut json = party(holder.lease, &holder.party);
+        json["slot"] = match &lock.slots {
+            Slots::Count(_) => number(holder.slot),
+            Slots::Named(names) => {
+                json!(usize::try_from(holder.slot).ok().and_then(|it| names.get(it)))
+            }
+        };
+        json["fence"] = number(holder.token);
+        json["lease_remaining_ms"] = holder.remaining_ms.into();
+        json
+    });
+    json!({
+        "lock": lock.name,
+        "slots": lock.slots.count(),
+        "capacity": lock.capacity.map(number),
+        "holders": Value::from_iter(holders),
+        "waiting": lock.waiters.len(),
+        "waiters": Value::from_iter(lock.waiters.iter().map(|it| party(it.lease, &it.party))),
+    })
+}

@@ -1,0 +1,123 @@
+//! The HTTP interface at `/v1`.
+//!
+//! # Model
+//!
+//! Each route is a row of [`routes::ALL`]. Its handler gets a [`Call`], names the gRPC request whose rule applies,
+//! and then reads one state or makes one [`keyed`](holdfast_machine::keyed) write.
+//!
+//! | file | content |
+//! |---|---|
+//! | `routes.rs` | the table of routes, and its comparison with the OpenAPI file |
+//! | `query.rs`, `object.rs`, `headers.rs`, `body.rs` | the parts of a request |
+//! | `call.rs` | roles, reads and writes |
+//! | `wait.rs` | waiting for a change |
+//! | `answer.rs`, `error.rs` | responses |
+//! | `cluster.rs`, `owners.rs`, `locks.rs`, `state.rs` | the handlers |
+//!
+//! # Invariants
+//!
+//! - A GET proposes nothing, and no request uses a session.
+//! - A request that has anything unknown in its query is refused, so a typing error never drops a condition.
+
+mod answer;
+mod body;
+mod call;
+mod cluster;
+mod error;
+mod headers;
+mod locks;
+mod object;
+mod owners;
+mod query;
+mod routes;
+mod state;
+mod wait;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::header::ALLOW;
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{MethodFilter, any, on};
+use tonic::Status;
+
+use super::StaysOpen;
+use crate::grpc::access::link;
+use crate::grpc::access::rules::quoted;
+use crate::node::Node;
+use crate::runtime;
+use call::{Api, Call};
+pub(super) use error::Error;
+use routes::Route;
+
+/// How long an HTTP/1 connection stays open between two requests. Most pools keep theirs for a minute or two.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// Longer than any request takes, with its wait.
+const BUSY_MAX: Duration = wait::WAIT_MAX.saturating_mul(2);
+/// The patterns that together match every path of this interface.
+const EVERYWHERE: [&str; 3] = ["/v1", "/v1/", "/v1/{*rest}"];
+
+/// Whether a path is one of this interface.
+pub(super) fn has(path: &str) -> bool {
+    path == "/v1" || path.starts_with("/v1/")
+}
+
+pub(super) fn routes(node: &Arc<Node>) -> Router {
+    let (api, mut router) = (Arc::new(Api::new(node)), Router::new());
+    for route in routes::ALL {
+        let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
+        let api = Arc::clone(&api);
+        router = router.route(route.path, on(method, move |it: Request| serve(api, route, it)));
+    }
+    let router = EVERYWHERE.iter().fold(router, |router, path| router.route(path, any(unrouted)));
+    router.method_not_allowed_fallback(unrouted)
+}
+
+/// Refuses everything, until the node runs.
+pub(super) fn waiting(why: Arc<dyn Fn() -> String + Send + Sync>) -> Router {
+    let refuse = any(move || std::future::ready(Error::not_ready("STARTING", why())));
+    EVERYWHERE.iter().fold(Router::new(), |router, path| router.route(path, refuse.clone()))
+}
+
+/// Rewrites a refusal of the checks that this interface shares with gRPC.
+pub(super) fn in_json(mut response: Response) -> Response {
+    let refusal = response.extensions_mut().remove::<Status>();
+    refusal.map_or(response, |status| Error::from(status).into_response())
+}
+
+async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Response {
+    let link = link::of(&request);
+    link.stay_until(runtime::now() + BUSY_MAX);
+    let answer = match Call::receive(Arc::clone(&api), route.parameters, request).await {
+        Ok(call) => (route.handler)(call).await,
+        Err(error) => Err(error),
+    };
+    link.stay_until(runtime::now() + IDLE_MAX);
+    let mut response = answer.unwrap_or_else(|error| {
+        error.count(&api.calls.0.measures);
+        error.into_response()
+    });
+    response.extensions_mut().insert(StaysOpen);
+    response
+}
+
+/// An unknown path, or a method that its path does not have.
+async fn unrouted(method: Method, uri: Uri) -> Error {
+    let (path, allowed) = (uri.path(), routes::methods(uri.path()).join(", "));
+    if allowed.is_empty() {
+        let paths = routes::paths().join(", ");
+        let help = format!("names go into the query; the paths are {paths}");
+        let cause = format!("there is no path {}", quoted(path));
+        return Error::malformed(StatusCode::NOT_FOUND, "UNKNOWN_PATH", cause, help);
+    }
+    let cause = format!("{path} does not take {}", quoted(method.as_str()));
+    let help = match method == Method::POST && allowed.contains("PUT") {
+        true => "use PUT to write a value (curl -X PUT)".to_owned(),
+        false => format!("use one of {allowed}"),
+    };
+    Error::malformed(StatusCode::METHOD_NOT_ALLOWED, "UNKNOWN_METHOD", cause, help)
+        .header(ALLOW, &allowed)
+}

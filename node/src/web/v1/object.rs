@@ -1,0 +1,51 @@
+//! The names of objects, spelt as in the command.
+
+use std::fmt;
+
+use holdfast_machine::{State, values};
+
+use super::call::Call;
+use super::error::Result;
+use super::query::{self, Query};
+
+/// The class of an object that is named without one.
+const CLASS_DEFAULT: &str = "cli";
+
+/// The name and the class of an object.
+pub(super) struct ObjectName {
+    pub(super) name: String,
+    pub(super) class: String,
+}
+
+impl ObjectName {
+    /// Reads `object=CLASS/NAME`, `object=NAME`, or `class=CLASS&object=NAME`.
+    pub(super) fn of(query: &Query) -> Result<ObjectName> {
+        let object = query.text("object").ok_or_else(|| query::missing("object", "CLASS/NAME"))?;
+        let (class, name) = match query.text("class") {
+            Some(class) => (class, object),
+            None => object.split_once('/').unwrap_or((CLASS_DEFAULT, object)),
+        };
+        let class = query::checked_name("the class of the object", class)?;
+        Ok(ObjectName { name: query::checked_name("the name of the object", name)?, class })
+    }
+
+    pub(super) fn id(&self, call: &Call, state: &State) -> Result<Option<i64>> {
+        call.checked(values::object_id(state, &call.namespace, &self.name, &self.class))
+    }
+
+    pub(super) fn value<'a>(
+        &self,
+        call: &Call,
+        state: &'a State,
+        key: &str,
+    ) -> Result<Option<values::Found<'a>>> {
+        let Some(id) = self.id(call, state)? else { return Ok(None) };
+        call.checked(values::get(state, &call.namespace, id, key))
+    }
+}
+
+impl fmt::Display for ObjectName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.class, self.name)
+    }
+}

@@ -1,0 +1,141 @@
+//! Masters, change sources, and the question of a load balancer: does this one hold it?
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use holdfast_machine::State;
+use holdfast_machine::changesources::{self, ChangeSource, Claimant};
+use holdfast_machine::locks::{self, Holder};
+use holdfast_machine::masters::{self, Master};
+use holdfast_proto::v1;
+use serde_json::{Value, json};
+
+use super::answer::{self, Page, number};
+use super::call::Call;
+use super::error::{Error, Result};
+use super::query::{self, Query};
+use super::wait::{self, Subject};
+
+pub(super) async fn masters(call: Call) -> Result<Response> {
+    let (name, page) = (call.query.name("name")?, Page::of(&call.query)?);
+    let (name, after) = (name.as_deref(), page.after_id()?);
+    let request = v1::ListMastersRequest { namespace: call.namespace.clone(), read: None };
+    let render = |state: &State| {
+        let mut found = call.checked(masters::list(state, &call.namespace))?;
+        found.retain(|master| master.id > after && name.is_none_or(|name| name == master.name));
+        let next = page.cut(&mut found, false, |master| master.id.to_string());
+        let members =
+            json!({ "masters": Value::from_iter(found.iter().map(master)), "next": next });
+        Ok(answer::object("holdfast.masters/v1", state.header().revision, members))
+    };
+    wait::view(&call, call.rule("ListMasters", &request), Subject::Masters(name), &render).await
+}
+
+pub(super) async fn changesources(call: Call) -> Result<Response> {
+    let (name, page) = (call.query.name("name")?, Page::of(&call.query)?);
+    let (name, after, namespace) = (name.as_deref(), page.after_id()?, call.namespace.clone());
+    let request = v1::ListChangeSourcesRequest { namespace, ..Default::default() };
+    let render = |state: &State| {
+        let mut found = match name {
+            Some(name) => Vec::from_iter(find_source(&call, state, name)?),
+            None => call.checked(changesources::list(state, &call.namespace, None, None))?,
+        };
+        found.retain(|source| source.id > after);
+        let next = page.cut(&mut found, false, |source| source.id.to_string());
+        let sources = Value::from_iter(found.iter().map(source));
+        let members = json!({ "changesources": sources, "next": next });
+        Ok(answer::object("holdfast.changesources/v1", state.header().revision, members))
+    };
+    let rule = call.rule("ListChangeSources", &request);
+    wait::view(&call, rule, Subject::ChangeSources(name), &render).await
+}
+
+/// 200 if the holder that the query describes has the lock or the change source; else 503.
+pub(super) async fn holder(mut call: Call) -> Result<Response> {
+    if call.query.text("timeout").is_none() {
+        // A balancer should hear the cause before its own time-out.
+        call.timeout_ms = query::millis_of(call.node().reads.round_max());
+    }
+    let (query, fence) = (&call.query, call.query.any_number("fence")?);
+    let is = |name: &str, text: &str| query.text(name).is_none_or(|wanted| wanted == text);
+    let (state, what, tokens) = if let Some(name) = query.name("changesource")? {
+        check_holder(query, "changesource", &["master", "fence"], &["lock", "label", "host"])?;
+        let namespace = call.namespace.clone();
+        let request = v1::GetChangeSourceRequest { namespace, ..Default::default() };
+        let state = call.read(call.rule("GetChangeSource", &request).as_ref()).await?;
+        let owner = find_source(&call, &state, &name)?.and_then(|source| source.claimant);
+        let token = owner.filter(|owner| is("master", &owner.master_name)).map(|owner| owner.token);
+        (state, format!("change source {name}"), Vec::from_iter(token))
+    } else {
+        let name = query.required_name("lock")?;
+        check_holder(query, "lock", &["label", "host", "fence"], &["master"])?;
+        let state = call.read(super::locks::reading(&call).as_ref()).await?;
+        let is_meant = |holder: &Holder| {
+            let who = holder.party.requester.as_ref();
+            is("label", who.map_or("", |who| &who.label))
+                && is("host", who.map_or("", |who| &who.host))
+        };
+        let lock = call.checked(locks::get(&state, &call.namespace, &name))?;
+        let holders = lock.into_iter().flat_map(|lock| lock.holders).filter(is_meant);
+        (state, format!("lock {name}"), holders.map(|holder| holder.token).collect())
+    };
+    let Some(token) = tokens.into_iter().find(|token| fence.is_none_or(|fence| fence == *token))
+    else {
+        let (status, names) = (StatusCode::SERVICE_UNAVAILABLE, ("not-owner", "NOT_HOLDER"));
+        let cause = format!("{what} is free, or has another holder");
+        let help = "/v1/locks and /v1/changesources show the holders";
+        return Err(Error::new(status, names, cause, help));
+    };
+    let members = json!({ "holds": true, "fence": number(token) });
+    let response = answer::object("holdfast.holder/v1", state.header().revision, members);
+    Ok(([("holdfast-fence", token.to_string())], response).into_response())
+}
+
+/// Refuses a query that describes no holder of `what`, or one of something else.
+fn check_holder(query: &Query, what: &str, own: &[&str], foreign: &[&str]) -> Result<()> {
+    query.apart(what, foreign)?;
+    if own.iter().any(|name| query.text(name).is_some()) {
+        return Ok(());
+    }
+    let help = format!("add at least one of {}", own.join(", "));
+    Err(Error::bad_request("the query names no holder".to_owned(), help))
+}
+
+fn find_source(call: &Call, state: &State, name: &str) -> Result<Option<ChangeSource>> {
+    let id = call.checked(changesources::find(state, &call.namespace, name))?;
+    id.map_or(Ok(None), |id| call.checked(changesources::get(state, &call.namespace, id)))
+}
+
+fn master(master: &Master) -> Value {
+    let state = match (master.lease, master.active) {
+        (Some(_), _) => "alive",
+        (None, true) => "active",
+        (None, false) => "inactive",
+    };
+    json!({
+        "master": master.name,
+        "id": number(master.id),
+        "state": state,
+        "lease": master.lease.map(number),
+        "lease_remaining_ms": master.lease.map(|_| master.remaining_ms),
+        "last_active_unix_ms": number(master.last_active_ms),
+        "claims": master.claims,
+    })
+}
+
+fn source(source: &ChangeSource) -> Value {
+    let owner = |owner: &Claimant| {
+        json!({
+            "master": owner.master_name,
+            "master_id": number(owner.master),
+            "fence": number(owner.token),
+            "lease": owner.lease.map(number),
+            "lease_remaining_ms": owner.lease.map(|_| owner.remaining_ms),
+        })
+    };
+    json!({
+        "changesource": source.name,
+        "id": number(source.id),
+        "owner": source.claimant.as_ref().map(owner),
+        "group": source.group,
+    })
+}

@@ -1,0 +1,194 @@
+//! Object state: values as the stored bytes, and the lists of objects and keys.
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::http::header::ETAG;
+use axum::response::{IntoResponse as _, Response};
+use holdfast_machine::keyed::{self, Conditions, Outcome, Revisions, ValueOutcome, Write};
+use holdfast_machine::{State, values};
+use holdfast_proto::v1;
+use serde_json::{Value, json};
+
+use super::answer::{self, Page, REVISION, number};
+use super::call::Call;
+use super::error::{Error, Result};
+use super::object::ObjectName;
+use super::wait::{self, Subject};
+use super::{body, headers, query};
+use crate::grpc::access::guard::Check;
+
+pub(super) async fn get(call: Call) -> Result<Response> {
+    let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
+    let conditions = headers::conditions(&call.head.headers)?;
+    let render = |state: &State| {
+        let found = object.value(&call, state, &key)?.ok_or_else(|| no_key(&object, &key))?;
+        let mod_revision = Some(found.mod_revision);
+        if !conditions.is_one_of(mod_revision) {
+            return Err(unmet(&conditions, mod_revision));
+        }
+        let etag = [(ETAG, headers::etag(found.mod_revision))];
+        if !conditions.is_none_of(mod_revision) {
+            return Ok((StatusCode::NOT_MODIFIED, etag).into_response());
+        }
+        let kind = body::not_json(found.value).map_or(answer::JSON, |_| "application/octet-stream");
+        Ok((etag, answer::typed(kind, Body::from(found.value.to_vec()))).into_response())
+    };
+    wait::view(&call, reading(&call), Subject::Values(&object, Some(&key)), &render).await
+}
+
+pub(super) async fn put(call: Call) -> Result<Response> {
+    let request = v1::SetStateRequest { namespace: call.namespace.clone(), ..Default::default() };
+    call.pass(call.rule("SetState", &request).as_ref()).await?;
+    if !call.query.flag("raw")?
+        && let Some(why) = body::not_json(&call.body)
+    {
+        let help = "a JSON string has quotes, as in -d '\"hello\"'; raw=true stores any bytes";
+        let cause = format!("the value is not JSON: {why}");
+        let error = Error::new(StatusCode::BAD_REQUEST, ("not-json", "NOT_JSON"), cause, help);
+        return Err(error.counted("BAD_REQUEST"));
+    }
+    write(&call, false).await
+}
+
+pub(super) async fn delete(call: Call) -> Result<Response> {
+    let request =
+        v1::DeleteStateRequest { namespace: call.namespace.clone(), ..Default::default() };
+    call.pass(call.rule("DeleteState", &request).as_ref()).await?;
+    write(&call, true).await
+}
+
+pub(super) async fn keys(call: Call) -> Result<Response> {
+    let (object, page) = (ObjectName::of(&call.query)?, Page::of(&call.query)?);
+    let request = v1::ListStateRequest { namespace: call.namespace.clone(), ..Default::default() };
+    let item = |item: &values::Listed<'_>| {
+        json!({
+            "object": object.to_string(),
+            "key": item.name,
+            "value": answer::bytes(item.value),
+            "mod_revision": number(item.mod_revision),
+        })
+    };
+    let render = |state: &State| {
+        let id = object.id(&call, state)?.unwrap_or(0);
+        let found =
+            call.checked(values::list(state, &call.namespace, id, &page.after, page.limit))?;
+        let absent = format!("object {object} does not exist");
+        let mut found =
+            found.ok_or_else(|| Error::absent(absent, "/v1/state/objects lists them"))?;
+        let next = page.cut(&mut found.items, found.more, |item| item.name.clone());
+        let members =
+            json!({ "items": Value::from_iter(found.items.iter().map(item)), "next": next });
+        Ok(answer::object("holdfast.state/v1", state.header().revision, members))
+    };
+    let subject = Subject::Values(&object, None);
+    wait::view(&call, call.rule("ListState", &request), subject, &render).await
+}
+
+pub(super) async fn objects(call: Call) -> Result<Response> {
+    let page = Page::of(&call.query)?;
+    let after = page.after_id()?;
+    let request =
+        v1::ListObjectsRequest { namespace: call.namespace.clone(), ..Default::default() };
+    let object = |values::Object { id, name, class_name: class }| json!({ "object": ObjectName { name, class }.to_string(), "id": number(id) });
+    let render = |state: &State| {
+        let mut found =
+            call.checked(values::list_objects(state, &call.namespace, after, page.limit))?;
+        let next = page.cut(&mut found.items, found.more, |object| object.id.to_string());
+        let objects = Value::from_iter(found.items.into_iter().map(object));
+        let members = json!({ "objects": objects, "next": next });
+        Ok(answer::object("holdfast.objects/v1", state.header().revision, members))
+    };
+    wait::view(&call, call.rule("ListObjects", &request), Subject::Objects, &render).await
+}
+
+fn reading(call: &Call) -> Option<Check> {
+    let request = v1::GetStateRequest { namespace: call.namespace.clone(), ..Default::default() };
+    call.rule("GetState", &request)
+}
+
+async fn write(call: &Call, deletes: bool) -> Result<Response> {
+    let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
+    let conditions = headers::conditions(&call.head.headers)?;
+    let fence = match (call.query.name("lock")?, call.query.any_number("fence")?) {
+        (Some(_), None) => return Err(query::missing("fence", "NUMBER")),
+        (None, Some(_)) => return Err(query::missing("lock", "NAME")),
+        (lock, fence) => lock.zip(fence),
+    };
+    let value = keyed::Value {
+        namespace: call.namespace.clone(),
+        object: object.name.clone(),
+        class_name: object.class.clone(),
+        name: key.clone(),
+        conditions: conditions.clone(),
+        fence,
+        deletes,
+        bytes: call.body.as_slice().into(),
+    };
+    let written = call.write(Write::Value(value)).await?;
+    let Outcome::Value(outcome) = written.outcome else {
+        return Err(Error::bug(format!("a write to a value gave {:?}", written.outcome)));
+    };
+    let (revision, mut members) =
+        (written.revision, json!({ "object": object.to_string(), "key": key }));
+    Ok(written.respond(match outcome {
+        ValueOutcome::Written { mod_revision, is_new } => {
+            (members["written"], members["created"]) = (true.into(), is_new.into());
+            members["mod_revision"] = number(mod_revision);
+            let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
+            let body = answer::object("holdfast.state.set/v1", revision, members);
+            Ok((status, [(ETAG, headers::etag(mod_revision))], body).into_response())
+        }
+        ValueOutcome::Deleted => {
+            members["deleted"] = true.into();
+            Ok(answer::object("holdfast.state.del/v1", revision, members))
+        }
+        ValueOutcome::Absent => Err(no_key(&object, &key).header(REVISION, &revision.to_string())),
+        ValueOutcome::Unmet { mod_revision } => {
+            let winner = winner(call, &object, &key, mod_revision).await;
+            Err(unmet(&conditions, mod_revision).field("value", winner))
+        }
+    }))
+}
+
+/// The value that has failed a condition. Null if it has changed again or cannot be read: the refusal stands anyway.
+async fn winner(call: &Call, object: &ObjectName, key: &str, mod_revision: Option<u64>) -> Value {
+    let find = |state: &State| {
+        let found = object.value(call, state, key).ok()??;
+        (Some(found.mod_revision) == mod_revision).then(|| answer::bytes(found.value))
+    };
+    // A value never changes under its revision, so any state that has it will do.
+    let here = find(&call.node().applied.state());
+    if here.is_some() || mod_revision.is_none() {
+        return here.into();
+    }
+    call.read(reading(call).as_ref()).await.ok().as_ref().and_then(find).into()
+}
+
+fn unmet(conditions: &Conditions, mod_revision: Option<u64>) -> Error {
+    let refuse = |reason, cause, help| {
+        Error::new(StatusCode::PRECONDITION_FAILED, ("precondition-failed", reason), cause, help)
+    };
+    let Some(present) = mod_revision else {
+        let help = "create it with If-None-Match: *";
+        let error = refuse("ABSENT", "the key has no value".to_owned(), help);
+        return error.field("mod_revision", Value::Null);
+    };
+    let error = if conditions.is_one_of(mod_revision) {
+        let help = "use that value, or replace it with If-Match and its ETag";
+        refuse("EXISTS", format!("the key has a value, from revision {present}"), help)
+    } else {
+        let help = match conditions.one_of == Some(Revisions::Listed(Vec::new())) {
+            true => "send the value's ETag; a weak tag (W/) never matches",
+            false => "read the value again, and send its ETag",
+        };
+        refuse("CHANGED", format!("If-Match does not name the value's revision, {present}"), help)
+    };
+    error.field("mod_revision", number(present)).header(ETAG, &headers::etag(present))
+}
+
+fn no_key(object: &ObjectName, key: &str) -> Error {
+    Error::absent(
+        format!("{object} has no key {key}"),
+        "/v1/state/keys lists the keys of an object",
+    )
+}

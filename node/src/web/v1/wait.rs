@@ -1,0 +1,238 @@
+//! Reads that can wait for a change: `after=REVISION&wait=30s`.
+//!
+//! The node's history says whether something has changed after a revision. The answer is always read from the
+//! present state, so a caller that was away sees the last of several changes only.
+//!
+//! Invariant: a request never waits past a change. If the node cannot tell, it answers 410 or 503.
+
+use std::time::Duration;
+
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use holdfast_machine::{Event, State, grouped, values};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::answer::REVISION;
+use super::call::Call;
+use super::error::{Error, Result};
+use super::object::ObjectName;
+use super::query::{Query, millis_of};
+use crate::grpc::OUT_OF_TOUCH_MAX;
+use crate::grpc::access::guard::Check;
+use crate::raft::watchers::{Filter, Kind};
+use crate::runtime::{self, Instant};
+use crate::watch::{Step, Watch};
+
+/// Longest wait of one request. Proxies end idle requests much sooner.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(3600);
+/// The wait of a request that names only `after`: less than the time-outs of most proxies.
+const WAIT_DEFAULT: Duration = Duration::from_secs(30);
+/// Most requests that wait at one node. Each has a watch, and most have a connection.
+pub(super) const WAITING_MAX: usize = 4096;
+/// How often a waiting request checks that its node hears of a leader.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// What a request waits for.
+#[derive(Clone, Copy)]
+pub(super) enum Subject<'a> {
+    Objects,
+    /// The values of an object, or one of them.
+    Values(&'a ObjectName, Option<&'a str>),
+    /// All of them, or the one of this name.
+    Masters(Option<&'a str>),
+    ChangeSources(Option<&'a str>),
+    Locks(Option<&'a str>),
+    /// The grant of a lock to a lease.
+    Grant(&'a str, u64),
+}
+
+/// Makes the answer from a state.
+pub(super) type Render<'a> = &'a (dyn Fn(&State) -> Result<Response> + Sync);
+
+/// Answers a GET, after waiting if the request asks for that.
+pub(super) async fn view(
+    call: &Call,
+    rule: Option<Check>,
+    subject: Subject<'_>,
+    render: Render<'_>,
+) -> Result<Response> {
+    let (after, wait) = (call.query.any_number("after")?, duration(&call.query)?);
+    if call.query.flag("local")? {
+        call.query.apart("local", &["after", "wait"])?;
+    }
+    let answer = |state: &State| {
+        let mut response = render(state).into_response();
+        response.headers_mut().insert(REVISION, state.header().revision.into());
+        response
+    };
+    let mut state = call.read(rule.as_ref()).await?;
+    if after.is_none() && wait.is_none() {
+        return Ok(answer(&state));
+    }
+    let cursor = match after {
+        None => Some(state.header().revision),
+        Some(0) => {
+            (answer(&state).status() == StatusCode::NOT_FOUND).then(|| state.header().revision)
+        }
+        Some(after) => subject.cursor(call, &state, after)?,
+    };
+    let mut has_changed = true;
+    if let Some(mut cursor) = cursor {
+        // An old state would keep memory for as long as the request waits.
+        drop(state);
+        let (_place, end) =
+            (place(&call.api.waiting)?, runtime::now() + wait.unwrap_or(WAIT_DEFAULT));
+        has_changed = subject.changes(call, &mut cursor, end).await?;
+        state = call.read(rule.as_ref()).await?;
+        // The answer may have a change that came after the wait, and the caller will not be told of it again.
+        has_changed = has_changed || subject.changes(call, &mut cursor, end).await.unwrap_or(true);
+    }
+    let mut response = answer(&state);
+    let has_changed = HeaderValue::from_static(if has_changed { "true" } else { "false" });
+    response.headers_mut().insert("holdfast-changed", has_changed);
+    Ok(response)
+}
+
+/// The parameter `wait`.
+pub(super) fn duration(query: &Query) -> Result<Option<Duration>> {
+    Ok(query.millis("wait", 0..=millis_of(WAIT_MAX))?.map(Duration::from_millis))
+}
+
+/// A place among the waiting requests.
+pub(super) fn place(waiting: &Semaphore) -> Result<SemaphorePermit<'_>> {
+    waiting.try_acquire().map_err(|_| {
+        let cause = format!("{} requests are already waiting (the limit)", grouped(WAITING_MAX));
+        let help = "try again, here or at another node";
+        Error::unavailable(("overloaded", "OVERLOADED"), cause, help).counted("OVERLOADED")
+    })
+}
+
+impl Subject<'_> {
+    /// The revision after which to look for a change; `None` if the state shows one.
+    fn cursor(self, call: &Call, state: &State, after: u64) -> Result<Option<u64>> {
+        let revision = state.header().revision;
+        if after < call.checked(state.first_revision())? {
+            return Err(gone(format!("revision {after} is from before a restore of this cluster")));
+        }
+        if after > revision {
+            return Err(gone(format!(
+                "revision {after} is not of this cluster, which is at {revision}"
+            )));
+        }
+        if let Subject::Values(object, Some(key)) = self
+            && let Some(found) = object.value(call, state, key)?
+        {
+            return Ok((found.mod_revision <= after).then_some(revision));
+        }
+        Ok(Some(after))
+    }
+
+    /// Whether it changes after a revision and before `end`. If not, the cursor moves over all that was checked.
+    pub(super) async fn changes(self, call: &Call, cursor: &mut u64, end: Instant) -> Result<bool> {
+        let (node, mut object) = (call.node(), self.object(call)?);
+        let mut watch = Watch::new(&node.applied, vec![self.filter(call, object)], *cursor);
+        // The revision of this node when the time was over.
+        let mut last = None;
+        loop {
+            let left = end.saturating_duration_since(runtime::now());
+            let step = watch.next(left.min(CHECK_EVERY)).await;
+            *cursor = watch.cursor();
+            let run = match step {
+                Step::Changes(run) => run,
+                Step::Idle if left <= CHECK_EVERY => return Ok(false),
+                Step::Idle if node.is_in_touch(OUT_OF_TOUCH_MAX) => continue,
+                Step::Idle => {
+                    let cause = "this node has lost contact with the leader".to_owned();
+                    return Err(Error::unavailable(
+                        ("no-quorum", "NO_LEADER"),
+                        cause,
+                        "try another node",
+                    ));
+                }
+                Step::Compacted { oldest } => {
+                    return Err(gone(format!("this node has no changes before revision {oldest}")));
+                }
+                Step::Stopping => {
+                    return Err(Error::not_ready("STOPPING", "this node is stopping".to_owned()));
+                }
+            };
+            if object.is_none() && matches!(self, Subject::Values(..)) {
+                // The history is a moment ahead of the state, which names the object.
+                let has_run = |_: &u64| node.applied.state().header().revision >= run.through;
+                drop(node.applied.watch().wait_for(has_run).await);
+                object = self.object(call)?;
+            }
+            for revision in &run.revisions {
+                let events = call.checked(revision.events())?;
+                if events.iter().any(|event| watch.passes(event) && self.is_in(event, object)) {
+                    return Ok(true);
+                }
+            }
+            let newest = || node.applied.state().header().revision;
+            if left.is_zero() && run.through >= *last.get_or_insert_with(newest) {
+                return Ok(false);
+            }
+            // A long history is read in steps that never have to wait.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The id of its object, if it has one that exists.
+    fn object(self, call: &Call) -> Result<Option<i64>> {
+        let Subject::Values(object, _) = self else { return Ok(None) };
+        object.id(call, &call.node().applied.state())
+    }
+
+    fn filter(self, call: &Call, object: Option<i64>) -> Filter {
+        let (kind, id, name) = match self {
+            Subject::Objects => (Kind::State, 0, None),
+            Subject::Values(_, key) => (Kind::State, object.unwrap_or(0).cast_unsigned(), key),
+            Subject::Masters(_) => (Kind::Master, 0, None),
+            Subject::ChangeSources(_) => (Kind::ChangeSource, 0, None),
+            Subject::Locks(name) => (Kind::Lock, 0, name),
+            Subject::Grant(name, lease) => (Kind::Lock, lease, Some(name)),
+        };
+        let (namespace, name) = (call.namespace.as_str().into(), name.unwrap_or_default().into());
+        Filter { namespace, kind, id, name }
+    }
+
+    /// Whether an event that has passed its filter changes it.
+    fn is_in(self, event: &Event, id: Option<i64>) -> bool {
+        use values::Event::{Deleted, ObjectCreated, Put};
+        let is = |wanted: Option<&str>, name: &str| wanted.is_none_or(|wanted| wanted == name);
+        match (self, event) {
+            (Subject::Objects, Event::State(ObjectCreated { .. }))
+            | (Subject::Locks(_) | Subject::Grant(..), _) => true,
+            (Subject::Values(_, None), Event::State(ObjectCreated { object, .. })) => {
+                id == Some(*object)
+            }
+            (
+                Subject::Values(_, key),
+                Event::State(Put { object, name, .. } | Deleted { object, name, .. }),
+            ) => id == Some(*object) && is(key, name),
+            (Subject::Masters(name), Event::Master(master)) => is(name, &master.name),
+            (Subject::ChangeSources(name), Event::ChangeSource(source)) => is(name, &source.name),
+            (_, _) => false,
+        }
+    }
+}
+
+fn gone(cause: String) -> Error {
+    let help = "read again without after, and continue with the Holdfast-Revision of that answer";
+    Error::new(StatusCode::GONE, ("compacted", "COMPACTED"), cause, help).counted("COMPACTED")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // H1 G9
+    #[test]
+    fn only_so_many_requests_wait() -> Result<()> {
+        let waiting = Semaphore::new(WAITING_MAX);
+        let mut places: Vec<_> = (0..4096).map(|_| place(&waiting)).collect::<Result<_>>()?;
+        assert_eq!(place(&waiting).err().as_ref().map(Error::reason), Some("OVERLOADED"));
+        places.pop();
+        place(&waiting).map(drop)
+    }
+}
