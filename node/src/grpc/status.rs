@@ -125,6 +125,7 @@ impl Node {
             Denial::BadName | Denial::BadNamespaces => (Code::InvalidArgument, "BAD_REQUEST"),
             Denial::Exists(_) => (Code::AlreadyExists, "CREDENTIAL_EXISTS"),
             Denial::TooMany => (Code::ResourceExhausted, "TOO_MANY_CREDENTIALS"),
+            Denial::TooManyNames(_) => (Code::ResourceExhausted, "TOO_MANY_NAMES"),
             Denial::LastAdmin(_) => (Code::FailedPrecondition, "LAST_ADMIN"),
             Denial::NotRenewed(_) => (Code::FailedPrecondition, "NOT_RENEWED"),
             Denial::UnknownInvitation => (Code::NotFound, "UNKNOWN_INVITATION"),
@@ -246,6 +247,7 @@ impl Node {
             | members::Refused::OtherThere { .. }
             | members::Refused::OldRelease(_) => (Code::FailedPrecondition, "BAD_REQUEST"),
             members::Refused::NotInvited => (Code::PermissionDenied, "NOT_INVITED"),
+            members::Refused::Name(_) => (Code::PermissionDenied, "NAME_REFUSED"),
             members::Refused::Away(_) => (Code::FailedPrecondition, "MEMBER_AWAY"),
             members::Refused::NotThere(_) => (Code::Unavailable, "JOINER_UNREACHABLE"),
             members::Refused::Failed(_) => (Code::Unavailable, "CHANGE_FAILED"),
@@ -265,6 +267,7 @@ impl Node {
             | members::Refused::OtherThere { .. }
             | members::Refused::NotThere(_)
             | members::Refused::NotInvited
+            | members::Refused::Name(_)
             | members::Refused::Away(_)
             | members::Refused::OldRelease(_) => Applied::of(code),
         };

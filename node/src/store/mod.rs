@@ -9,6 +9,7 @@
 //! LIFE            how often this directory was started, how the last start ended, what was forgotten
 //! HEARD           the latest start of each other node
 //! TRUST           the private key of this node, and whether its cluster is secured
+//! EVENTS          the last events, for the status page; never synced
 //! ballast/        disk space that a start on a full disk frees
 //! raft-log/       vote and log entries, in files that are written once
 //! state-<n>/      the replicated state, generation n: a sled database of its rows and small bodies, and in
@@ -31,12 +32,14 @@
 //! Left out: what the bytes mean, snapshots on the wire, free-space policy (only
 //! [`DataDir::free_bytes`] is here).
 
+mod accepted;
 mod ballast;
 mod bodies;
 mod building;
 mod damage;
 mod db;
 mod dir_error;
+mod events;
 mod fault;
 mod files;
 mod generation;

@@ -136,7 +136,14 @@ rules! { r:
 
     // An import moves the id counters, which all namespaces share.
     ImportRequest => only(Admin).within(&r.namespace).in_session(r.context).audit(String::new());
-    ListTrustRequest => only(Admin);
+    ListTrustRequest, GetSeedRequest => only(Admin);
+    InitRequest => Rule { is_local: true, ..only(Admin) };
+    ChangeSeedRequest => only(Admin).audit(format!(
+        " to {} the secret, admit {} and revoke {}",
+        if r.secret_hash.is_empty() { "keep" } else { "replace" },
+        quoted(&r.admit.join(",")),
+        quoted(&r.revoke.join(",")),
+    ));
     TakeBackupRequest => Rule {
         is_local: r.read.is_some_and(|read| read.local),
         ..only(Admin).audit(String::new())
