@@ -109,6 +109,9 @@ async fn a_node_that_waits_to_join_is_alive_and_not_ready() -> anyhow::Result<()
     let (alive, ready) = (http::get(&own, "/livez").await?, http::get(&own, "/readyz").await?);
     ensure!(alive.status == 200, "{alive:?}");
     ensure!(ready.status == 503 && ready.body.contains("waits to join"), "{ready:?}");
+    let page = http::get(&own, "/").await?;
+    ensure!(page.status == 503 && page.kind.starts_with("text/html"), "{page:?}");
+    ensure!(page.body.contains("waits to join"), "{page:?}");
 
     // A call waits for the node, on the same connection.
     let channel =

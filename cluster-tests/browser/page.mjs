@@ -1,0 +1,276 @@
+// The status page in Chromium (H3). scripts/test-page runs this file.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { appendFileSync } from "node:fs";
+import { createInterface } from "node:readline";
+
+import axe from "axe-core";
+import { chromium } from "playwright-core";
+
+import * as site from "./site.mjs";
+const { holdfast, until } = site;
+
+// The page's limits, and some time for a timer.
+const CURRENT_MS = 5000 + 1000;
+const STATIC_MS = 6000 + 1000;
+
+const browser = await chromium.launch({
+  executablePath: process.env.CHROMIUM,
+  args: ["--disable-gpu", "--disable-quic"],
+  ignoreDefaultArgs: ["--disable-back-forward-cache"],
+});
+const complaints = [];
+let url;
+
+async function open(address, options = {}) {
+  const page = await browser.newPage({ viewport: { width: 1280, height: 900 }, ...options });
+  page.on("pageerror", (error) => complaints.push(error.message));
+  page.on("console", (line) => line.text().includes("Content Security Policy") && complaints.push(line.text()));
+  await page.goto(address);
+  return page;
+}
+
+// The heading of the card that a person sees.
+const verdict = async (page) => (await page.locator("#word:visible, #lost:visible").allTextContents()).join(" and ");
+const shows = (page, word, withinMs) => until(word, async () => (await verdict(page)) === word, withinMs);
+const sources = (page) => page.locator("#sources tbody th bdi").allTextContents();
+
+async function refreshed(page) {
+  const at = () => page.getAttribute("#page", "data-at");
+  const before = await at();
+  await until("a refresh", async () => (await at()) !== before);
+}
+
+// At both widths and in both schemes: a screenshot, nothing from axe, and nothing wider than the window.
+async function inspect(page, name) {
+  await page.evaluate(axe.source);
+  await page.evaluate(() => scrollTo(0, 0));
+  for (const width of [390, 1280]) {
+    for (const colorScheme of ["dark", "light"]) {
+      await page.setViewportSize({ width, height: 900 });
+      await page.emulateMedia({ colorScheme });
+      const label = `${name}-${width}-${colorScheme}`;
+      await page.screenshot({ path: `${label}.png`, fullPage: true });
+      const { violations } = await page.evaluate(() => axe.run({ preload: false }));
+      assert.deepEqual(violations.map((it) => `${it.id}: ${it.nodes[0].html} ${it.nodes[0].failureSummary}`), [], label);
+      assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width, label);
+    }
+  }
+}
+
+function report(what, figure) {
+  console.log(`  ${what}: ${figure}`);
+  if (process.env.HOLDFAST_FIGURES) appendFileSync(process.env.HOLDFAST_FIGURES, `H3 ${what}\t${figure}\n`);
+}
+
+const tests = {
+  async "a healthy cluster"() {
+    const page = await open(url);
+    await shows(page, "Healthy");
+    await inspect(page, "healthy");
+    await page.screenshot({ path: "status-page.png", fullPage: true, clip: { x: 0, y: 0, width: 1280, height: 1060 } });
+  },
+
+  async "names appear as typed"() {
+    const namespace = `<i>&"' ?#`;
+    const names = [`<b>&"'`, "שלום (1) עולם!", "مرحبا-42", "  two  spaces ", "x".repeat(1024)];
+    for (const name of [...names, "new\nline\u202egpj.exe"]) site.claim(namespace, name, name);
+    await site.lock(namespace, names[1], names[0]);
+    await site.lock(namespace, names[1], names[2]);
+    const page = await open(url);
+    await page.getByRole("link", { name: namespace }).click();
+    await refreshed(page);
+    assert.deepEqual((await sources(page)).sort(), [...names, "new\\nline\\u{202e}gpj.exe"].sort());
+    assert.equal(await page.locator("#sources b, #masters b, #locks b, i").count(), 0);
+    const hebrew = page.locator("#sources tbody th bdi", { hasText: "שלום" });
+    assert.equal(await hebrew.evaluate((name) => getComputedStyle(name).direction), "rtl");
+    await inspect(page, "names");
+    await page.locator("#masters tr", { hasText: names[0] }).getByRole("link").click();
+    await until("only one master's sources", async () => (await sources(page)).join() === names[0]);
+  },
+
+  async "10,000 sources are paged and searched, also without JavaScript, and cost the node little"() {
+    site.largeSite("large");
+    for (const javaScriptEnabled of [true, false]) {
+      const page = await open(`${url}?namespace=large`, { javaScriptEnabled });
+      const place = (text) => page.locator("#sources .pager p", { hasText: text }).waitFor();
+      await place("1–25 of 10,000");
+      const rows = await page.locator("#sources tbody tr").allTextContents();
+      assert.deepEqual(rows.map((row) => row.includes("unowned")), Array.from({ length: 25 }, (_, nth) => nth < 10));
+      assert.match(rows[10], /repo-5000.*overdue/s);
+      if (javaScriptEnabled) await inspect(page, "large");
+      await page.getByRole("link", { name: "Last" }).click();
+      await place("9,976–10,000 of 10,000");
+      await page.fill("#q", "REPO-7777");
+      if (!javaScriptEnabled) await page.press("#q", "Enter");
+      await until("the match", async () => (await sources(page)).join() === "https://git.example.org/repo-7777.git");
+      await page.close();
+    }
+
+    const { pid } = site.node("n1");
+    const percent = async () => {
+      const before = site.cpuMs(pid);
+      await new Promise((resolve) => setTimeout(resolve, 10_000));
+      return (site.cpuMs(pid) - before) / 100;
+    };
+    const idle = await percent();
+    for (let nth = 0; nth < 3; nth++) await open(`${url}?namespace=large`);
+    const watched = await percent();
+    report("CPU of a node, idle and with 3 open pages of 10,000 sources", `${idle}% and ${watched}% of a core`);
+    assert.ok(watched - idle < 10);
+  },
+
+  async "a refresh keeps focus, text, selection and scrolling, and is silent"() {
+    for (const name of ["git-b", "git-c", "git-d"]) site.claim("busy", name, "master");
+    const page = await open(`${url}?namespace=busy`, { viewport: { width: 390, height: 500 } });
+    await page.locator("#q").pressSequentially("git");
+    await page.press("#q", "ArrowLeft");
+    await refreshed(page);
+    await refreshed(page);
+    const typed = () => [document.activeElement.id, document.activeElement.value, document.activeElement.selectionStart];
+    assert.deepEqual(await page.evaluate(typed), ["q", "git", 2]);
+
+    const name = page.locator("#sources bdi", { hasText: "git-d" });
+    await name.selectText();
+    const place = async () => [await page.evaluate(() => scrollY), await page.evaluate(() => String(getSelection()))];
+    const before = await place();
+    assert.ok(before[0] > 0 && before[1] === "git-d");
+    await refreshed(page);
+    assert.deepEqual(await place(), before);
+    site.claim("busy", "git-a", "master");
+    holdfast(["changesource", "release", "--namespace", "busy", "git-d"]);
+    await until("the new order", async () => (await sources(page)).join() === "git-d,git-a,git-b,git-c");
+    assert.equal((await place())[1], "git-d");
+    assert.equal(await page.textContent("#spoken"), "");
+    assert.equal(await page.locator("[aria-live], [role=status], [role=alert]").count(), 1);
+  },
+
+  async "a proxy's prefix works, and its failures are no Healthy"() {
+    const proxy = await site.proxy(site.node("n1").endpoint);
+    const page = await open(proxy.url);
+    await page.getByRole("link", { name: /change source/ }).first().click();
+    await refreshed(page);
+    assert.deepEqual([proxy.strays, page.url().split("?")[0]], [[], proxy.url]);
+    const copy = await (await fetch(url)).text();
+    const answer = (status, type, text) => (response) => response.writeHead(status, { "Content-Type": type }).end(text);
+    for (const [fault, why] of [
+      [answer(502, "text/html", "<h1>Bad Gateway</h1>"), /HTTP 502/],
+      [answer(200, "text/html", "<h1>Sign in</h1>"), /not the status page/],
+      [answer(200, "text/html", copy.slice(0, copy.indexOf("Alarms"))), /not the status page/],
+      [answer(502, "text/plain", "no node answered\nhelp"), /no node answered$/],
+      [answer(200, "text/html", copy), /cache/],
+    ]) {
+      proxy.fault = fault;
+      await shows(page, "No answer");
+      assert.match(await page.textContent("#why"), why);
+      assert.equal(await page.textContent("#spoken"), "No answer");
+      proxy.fault = null;
+      await shows(page, "Healthy");
+    }
+  },
+
+  async "after a sleep or the back button, the page is old until the node answers"() {
+    const proxy = await site.proxy(site.node("n1").endpoint);
+    const page = await open(proxy.url);
+    await refreshed(page);
+    proxy.fault = () => {};
+    // After a sleep, only the wall clock has moved.
+    await page.evaluate(() => (Date.now = ((now) => () => now() + 3_600_000)(Date.now)));
+    await shows(page, "Out of date", 1000);
+
+    proxy.fault = null;
+    await page.reload();
+    await shows(page, "Healthy");
+    await page.goto("about:blank");
+    proxy.fault = (response) => response.writeHead(502).end("gone");
+    await page.evaluate(() => history.back());
+    await until("the way back", () => page.url() === proxy.url);
+    assert.notEqual(await verdict(page), "Healthy");
+  },
+
+  async "without JavaScript the verdict has its time, and soon is old"() {
+    const page = await open(url, { javaScriptEnabled: false });
+    assert.equal(await verdict(page), "Healthy");
+    assert.match(await page.locator(".current h2").innerText(), /^Healthy at \d{4}-.* UTC$/);
+    await page.screenshot({ path: "static.png" });
+    await shows(page, "Out of date", STATIC_MS);
+    assert.match(await page.locator(".old.card").innerText(), /was healthy.*It said: One more node can fail/s);
+    await page.screenshot({ path: "static-old.png" });
+  },
+
+  async "a frozen or killed node does not stay green"() {
+    const page = await open(url);
+    await refreshed(page);
+    holdfast(["local", "pause", "n1"]);
+    await until("not Healthy", async () => (await verdict(page)) !== "Healthy", CURRENT_MS);
+    await shows(page, "No answer");
+    await inspect(page, "no-answer");
+    holdfast(["local", "resume", "n1"]);
+    await shows(page, "Healthy");
+    holdfast(["local", "kill", "n1"]);
+    await shows(page, "No answer", 3000);
+    holdfast(["local", "start", "n1"]);
+    await shows(page, "Healthy");
+  },
+
+  async "a degraded cluster, and one without a quorum"() {
+    const page = await open(url);
+    holdfast(["local", "kill", "n3"]);
+    await shows(page, "Degraded");
+    assert.equal(await page.textContent("#spoken"), "Degraded");
+    await inspect(page, "degraded");
+    holdfast(["local", "kill", "n2"]);
+    await shows(page, "No quorum");
+    assert.match(await page.textContent("#behind"), /as n1 knew them .* ago/);
+    assert.equal((await sources(page)).length, 3);
+    await inspect(page, "no-quorum");
+    for (const name of ["n2", "n3"]) holdfast(["local", "start", name]);
+    await shows(page, "Healthy");
+  },
+
+  async "a node that waits to join, and a secured one"() {
+    const addresses = await site.freeAddresses(5);
+    const serve = async (name, ...flags) => {
+      const [client, peer] = addresses.splice(0, 2);
+      site.background(["serve", "--data-dir", name, "--client-addr", client, "--peer-addr", peer, ...flags]);
+      await until(`${name} listens`, () => fetch(`http://${client}/livez`).catch(() => false));
+      return client;
+    };
+    const waiting = await open(`http://${await serve("waiting", "--join", addresses.pop())}/`);
+    await until("its reason", async () => /wait/.test(await waiting.textContent(".current .lead")));
+    await inspect(waiting, "waiting");
+
+    const secured = await serve("secured", "--form", "--secure");
+    const refused = await open(`http://${secured}/`);
+    await shows(refused, "This cluster is secured");
+    await inspect(refused, "secured");
+    const ui = site.background(["ui", "--no-open", "-o", "jsonl", "--credential", "secured/admin.credential"]);
+    const [line] = await once(createInterface(ui.stdout), "line", { signal: AbortSignal.timeout(30_000) });
+    const page = await open(JSON.parse(line).url);
+    await refreshed(page);
+    await shows(page, "Healthy");
+  },
+};
+
+try {
+  holdfast(["up", "--base-port", "0"]);
+  url = `http://${site.node("n1").endpoint}/`;
+  await site.smallSite();
+  const chosen = Object.entries(tests).filter(([name]) => name.includes(process.argv[2] ?? ""));
+  assert.ok(chosen.length > 0, "no test has that name");
+  for (const [name, test] of chosen) {
+    try {
+      await test();
+      assert.deepEqual(complaints.splice(0), []);
+      console.log(`ok: ${name}`);
+    } catch (error) {
+      console.log(`FAILED: ${name}\n${error.stack}`);
+      process.exitCode = 1;
+    }
+    for (const context of browser.contexts()) await context.close();
+  }
+} finally {
+  await browser.close();
+  await site.cleanUp();
+}

@@ -1,0 +1,102 @@
+//! The last events, as sentences.
+
+use std::time::Duration;
+
+use holdfast_machine::grouped;
+use holdfast_proto::peer::event::What;
+use holdfast_proto::peer::{Event, FailOver, Presence, TakeOver};
+
+use super::text::{Clock, Shown as _};
+use crate::words::{ago, fine, human, node_name};
+
+/// The newest events that are shown without a click.
+pub(super) const UNFOLDED_MAX: usize = 10;
+
+pub(super) struct Line {
+    pub(super) key: String,
+    pub(super) at: Clock,
+    pub(super) ago: String,
+    pub(super) parts: Vec<Part>,
+}
+
+/// A part of a sentence.
+pub(super) enum Part {
+    Text(String),
+    /// A name that a user chose.
+    Name(String),
+}
+use Part::{Name, Text};
+
+/// A line for each event. Those of other namespaces than the chosen one name theirs.
+pub(super) fn lines(events: &[Event], chosen: &str, now: Duration) -> Vec<Line> {
+    let line = |event: &Event| {
+        let mut parts = sentence(event.what.as_ref()?);
+        if !event.namespace.is_empty() && event.namespace != chosen {
+            parts.extend([text(", in namespace "), Name(event.namespace.clone())]);
+        }
+        let (at, ago) = (Clock(event.at_unix_ms), ago(event.at_unix_ms, now));
+        Some(Line { key: format!("{event:?}").row_key(), at, ago, parts })
+    };
+    events.iter().filter_map(line).collect()
+}
+
+fn sentence(what: &What) -> Vec<Part> {
+    let plain = match what {
+        What::FailOver(fail_over) => return moved(fail_over),
+        What::TakeOver(take_over) => return taken(take_over),
+        What::Election(election) => {
+            let (leader, term) = (node_name(election.leader_id), election.term);
+            let gap = election.leaderless_ms.map(|ms| format!(" after {} without one", took(ms)));
+            format!("{leader} became the leader (term {term}){}", gap.unwrap_or_default())
+        }
+        What::Joined(id) => format!("{} joined", node_name(*id)),
+        What::Left(id) => format!("{} left", node_name(*id)),
+        What::Silent(Presence { node_id, seen_by: 0, .. }) => {
+            format!("{} fell silent", node_name(*node_id))
+        }
+        What::Silent(Presence { node_id, seen_by, .. }) => {
+            format!("{} stopped answering {}", node_name(*node_id), node_name(*seen_by))
+        }
+        What::Back(Presence { node_id, silent_ms, .. }) => {
+            format!("{} is back after {}", node_name(*node_id), took(*silent_ms))
+        }
+    };
+    vec![Text(plain)]
+}
+
+fn moved(event: &FailOver) -> Vec<Part> {
+    let mut parts = vec![text(if event.planned { "Hand-over: " } else { "Fail-over: " })];
+    parts.push(match event.sources {
+        1 => Name(event.first_source.clone()),
+        count => Text(format!("{} change sources", grouped(count))),
+    });
+    parts.extend([text(" went from "), Name(event.from.clone())]);
+    for (nth, heir) in event.to.iter().enumerate() {
+        parts.extend([text(if nth == 0 { " to " } else { ", " }), Name(heir.clone())]);
+    }
+    parts.extend(event.to_others.then(|| text(" and others")));
+    parts.push(Text(match event.planned {
+        true => format!(" in {}", took(event.took_ms)),
+        false => after_renewal(event.took_ms),
+    }));
+    parts
+}
+
+fn taken(event: &TakeOver) -> Vec<Part> {
+    let what = if event.builds { " took the builds of " } else { " took the claims of " };
+    let parts = [text("Take-over: "), Name(event.by.clone()), text(what), Name(event.from.clone())];
+    parts.into_iter().chain(event.took_ms.map(after_renewal).map(Text)).collect()
+}
+
+fn after_renewal(ms: u64) -> String {
+    format!(", {} after the old owner's last renewal", took(ms))
+}
+
+fn took(ms: u64) -> String {
+    let duration = Duration::from_millis(ms);
+    if ms < 100 { fine(duration) } else { human(duration) }
+}
+
+fn text(text: &str) -> Part {
+    Text(text.to_owned())
+}

@@ -1,0 +1,215 @@
+//! The upper part of the page: the verdict, the findings, the nodes and their links.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_proto::v1::{ClusterHealth, Link, Security, Verdict};
+
+use super::text::Clock;
+use crate::diagnosis::{self, Backup, Cluster, Finding, Level, Member, State, round_trip};
+use crate::raft::types;
+use crate::words::{ago, can_fail, fine, human, node_name, role, size};
+
+/// What a node knows at one moment.
+pub(super) struct Facts {
+    pub(super) own: u64,
+    pub(super) cluster_id: String,
+    pub(super) health: ClusterHealth,
+    pub(super) members: BTreeMap<u64, types::Member>,
+    /// The time since it heard a leader, or led a quorum; `None` if it has not since its start.
+    pub(super) last_contact: Option<Duration>,
+    /// 0 if no backup was taken.
+    pub(super) backup_unix_ms: u64,
+    pub(super) security: Security,
+    pub(super) now_ms: u64,
+}
+
+pub(super) struct Health {
+    pub(super) at: Clock,
+    pub(super) own: String,
+    pub(super) cluster_id: String,
+    pub(super) headline: Headline,
+    pub(super) leader: Option<String>,
+    pub(super) term: u64,
+    /// "2 of 3"
+    pub(super) voters: String,
+    /// Why the lists may be old, and how old.
+    pub(super) behind: Option<String>,
+    pub(super) findings: Vec<Finding>,
+    /// How long ago it was taken, and when.
+    pub(super) backup: Option<(String, Clock)>,
+    pub(super) nodes: Vec<NodeRow>,
+}
+
+pub(super) struct Headline {
+    /// The class that gives it a colour and a shape.
+    pub(super) tone: &'static str,
+    pub(super) word: &'static str,
+    /// Ends "The cluster …", for a page that is out of date.
+    pub(super) was: &'static str,
+    /// How many nodes may fail.
+    pub(super) spare: String,
+    pub(super) cause: Option<String>,
+    pub(super) help: Option<String>,
+}
+
+pub(super) struct NodeRow {
+    pub(super) name: String,
+    pub(super) role: &'static str,
+    pub(super) state: &'static str,
+    pub(super) tone: &'static str,
+    pub(super) address: String,
+    pub(super) version: String,
+    pub(super) sync: String,
+    pub(super) data: String,
+    pub(super) disk_free: String,
+    /// Its calls to each member, in the order of the rows.
+    pub(super) links: Vec<LinkCell>,
+}
+
+pub(super) enum LinkCell {
+    Own,
+    Unknown,
+    /// The round trip.
+    Works(String),
+    /// For how long.
+    Fails(String),
+}
+
+impl Health {
+    pub(super) fn new(facts: &Facts) -> Health {
+        let address = |id| facts.members.get(&id).map(|it| it.peer_endpoint.clone());
+        let cluster =
+            Cluster::judged(facts.own, &facts.health, |id| address(id).unwrap_or_default());
+        let now = Duration::from_millis(facts.now_ms);
+        let backup_ms = Some(facts.backup_unix_ms).filter(|unix_ms| *unix_ms != 0);
+        let age = |unix_ms| Backup::Age(now.saturating_sub(Duration::from_millis(unix_ms)));
+        let backup = backup_ms.map_or(Backup::Never, age);
+        // Without a leader no voter is sound, and what matters is how many answer.
+        let counts = |node: &&Member| match cluster.leader {
+            Some(_) => node.state == State::Sound,
+            None => node.state != State::Silent,
+        };
+        let voters = (cluster.voters().filter(counts).count(), cluster.voters().count());
+        Health {
+            at: Clock(facts.now_ms),
+            own: node_name(facts.own),
+            cluster_id: facts.cluster_id.clone(),
+            headline: Headline::new(&cluster, facts.own),
+            leader: cluster.leader.map(node_name),
+            term: facts.health.term,
+            voters: format!("{} of {}", voters.0, voters.1),
+            behind: behind(&cluster, facts),
+            findings: diagnosis::findings(&cluster, backup, facts.security),
+            backup: backup_ms.map(|unix_ms| (ago(unix_ms, now), Clock(unix_ms))),
+            nodes: cluster.nodes.iter().map(|node| NodeRow::new(&cluster, node, facts)).collect(),
+        }
+    }
+}
+
+impl Headline {
+    fn new(cluster: &Cluster, own: u64) -> Headline {
+        let (tone, word, was) = match cluster.verdict {
+            Verdict::Healthy => ("good", "Healthy", "was healthy"),
+            Verdict::Degraded => ("warn", "Degraded", "was degraded"),
+            Verdict::NoQuorum => ("bad", "No quorum", "had no quorum"),
+            Verdict::Unspecified => ("off", "No verdict", "could not be judged"),
+        };
+        let (spare, own) = (can_fail(cluster.can_lose, " more"), node_name(own));
+        let (spare, cause, help) = match cluster.verdict {
+            Verdict::Healthy => (spare, None, None),
+            Verdict::Degraded => (spare, Some(cluster.troubles() + ". Writes work."), None),
+            Verdict::NoQuorum => {
+                // Unlike the command, one node cannot tell others that are down from its own isolation.
+                let outage = cluster.outage(Some(format!("{own} may only be cut off")));
+                let (cause, help) = outage.map(|it| (it.cause + ".", it.help)).unzip();
+                ("The cluster cannot commit writes.".to_owned(), cause, help)
+            }
+            Verdict::Unspecified => {
+                let cause = "It does not know the members yet, or the leader has just been elected or runs \
+                             an older release.";
+                let help = "If this lasts, run holdfast status, which asks every node.";
+                let spare = format!("{own} cannot judge the cluster.");
+                (spare, Some(cause.to_owned()), Some(help.to_owned()))
+            }
+        };
+        Headline { tone, word, was, spare, cause, help }
+    }
+}
+
+impl NodeRow {
+    fn new(cluster: &Cluster, node: &Member, facts: &Facts) -> NodeRow {
+        let report = node.report.as_ref();
+        let (state, tone) = match node.state {
+            // The members' states follow from a leader's report, which this node lacks.
+            State::NotReady if cluster.verdict == Verdict::Unspecified => ("unknown", "off"),
+            State::Sound => ("sound", "good"),
+            State::NotReady => ("not ready", "warn"),
+            State::Silent => ("silent", "bad"),
+        };
+        let link_to = |other: &Member| {
+            let link =
+                report.and_then(|it| it.links.iter().find(|it| Some(it.node_id) == other.id));
+            if other.id == node.id { LinkCell::Own } else { link.map_or(LinkCell::Unknown, cell) }
+        };
+        let member = node.id.and_then(|id| facts.members.get(&id));
+        let data = report.map(|it| format!("{} of {}", size(it.state_bytes), size(it.quota_bytes)));
+        NodeRow {
+            name: node.name.clone(),
+            role: match cluster.leader {
+                None if node.voter => "voter",
+                None | Some(_) => role(node.voter && node.id == cluster.leader, node.voter),
+            },
+            state,
+            tone,
+            address: member.map(|member| member.client_endpoint.clone()).unwrap_or_default(),
+            version: node.version.clone().unwrap_or_default(),
+            sync: node.sync_time().map(fine).unwrap_or_default(),
+            data: data.unwrap_or_default(),
+            disk_free: report.and_then(|it| it.disk_free_bytes).map(size).unwrap_or_default(),
+            links: cluster.nodes.iter().map(link_to).collect(),
+        }
+    }
+}
+
+fn cell(link: &Link) -> LinkCell {
+    match link.failing {
+        true => LinkCell::Fails(human(Duration::from_millis(link.since_ms))),
+        false => LinkCell::Works(round_trip(link).map_or_else(|| "works".to_owned(), fine)),
+    }
+}
+
+/// How old this node's copy of the state is, unless it keeps up with a quorum.
+fn behind(cluster: &Cluster, facts: &Facts) -> Option<String> {
+    let own = cluster.node(facts.own).and_then(|own| own.report.as_ref());
+    let not_ready = own.map(|report| &*report.not_ready).filter(|why| !why.is_empty());
+    if not_ready.is_none() && cluster.verdict != Verdict::NoQuorum {
+        return None;
+    }
+    // A node may still hear a leader that has lost its majority.
+    let mut silences: Vec<_> = cluster.voters().map(|it| it.silent.unwrap_or_default()).collect();
+    silences.sort_unstable();
+    let without_majority = silences.get(cluster.quorum() - 1).copied().unwrap_or_default();
+    let own = node_name(facts.own);
+    Some(match (facts.last_contact, not_ready.filter(|_| cluster.leader.is_some())) {
+        (_, Some(why)) => format!("The lists are the copy of {own}, which may be behind: {why}."),
+        (Some(age), None) => format!(
+            "The lists are as {own} knew them {} ago, at its last contact with a quorum.",
+            human(age.max(without_majority))
+        ),
+        (None, None) => format!(
+            "The lists are from before {own} started. It has had no contact with a quorum since."
+        ),
+    })
+}
+
+impl Finding {
+    /// The class that gives it a colour and a shape.
+    pub(super) const fn tone(&self) -> &'static str {
+        match self.level {
+            Level::Problem => "bad",
+            Level::Warning => "warn",
+            Level::Note => "plain",
+        }
+    }
+}

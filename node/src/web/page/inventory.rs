@@ -1,0 +1,205 @@
+//! All masters, change sources and locks of a namespace, sorted and ready for a search.
+//!
+//! Reading them takes time in proportion to their number, so all viewers share the result for a multiple of that time.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_machine::changesources::{self, ChangeSource};
+use holdfast_machine::{Fault, State, locks, masters, values};
+
+use crate::plugin::{self, Layout, MasterReport, Poll, Polls, Recorded, SourceReport};
+use crate::runtime::{self, Instant};
+
+/// An inventory is kept for so many times as long as it took to read, so that reading takes 2% of one core.
+const KEPT_FACTOR: u32 = 50;
+/// But never longer than this, because a stall of the machine also counts as time to read.
+const KEPT_MAX: Duration = Duration::from_secs(30);
+/// The namespaces of each kind of row that are offered. Others can be typed.
+const NAMESPACES_MAX: usize = 1000;
+/// Pages of 1,000 objects that are searched for polls, as in `holdfast changesource list`.
+const OBJECT_PAGES_MAX: usize = 20;
+/// The holders, and the waiters, that one row names.
+pub(super) const PARTIES_MAX: usize = 5;
+
+/// The inventories that were read lately, by namespace, each with the end of its use.
+#[derive(Default)]
+pub(super) struct Inventories(BTreeMap<String, (Arc<Inventory>, Instant)>);
+
+pub(super) struct Inventory {
+    pub(super) read_at: Instant,
+    /// Those with a lease first.
+    pub(super) masters: Vec<(masters::Master, MasterReport)>,
+    /// Unowned ones first, then those with an overdue poll.
+    pub(super) sources: Vec<Source>,
+    /// Those without a holder first, then by the length of their queues.
+    pub(super) locks: Vec<Lock>,
+}
+
+/// A change source of either layout.
+pub(super) struct Source {
+    pub(super) report: SourceReport,
+    pub(super) fence: Option<u64>,
+    pub(super) group: Option<String>,
+    /// The first masters that wait for it, and the number of all.
+    pub(super) waiters: Vec<String>,
+    pub(super) waiting: usize,
+    /// What a search looks at, in lower case.
+    pub(super) words: String,
+}
+
+pub(super) struct Lock {
+    /// With its first holders and waiters.
+    pub(super) held: locks::Held,
+    /// The numbers of all.
+    pub(super) holding: usize,
+    pub(super) waiting: usize,
+    /// What a search looks at, in lower case.
+    pub(super) words: String,
+}
+
+impl Inventories {
+    pub(super) fn get(&mut self, state: &State, namespace: &str) -> Result<Arc<Inventory>, Fault> {
+        let now = runtime::now();
+        self.0.retain(|_, (_, until)| now < *until);
+        if let Some((inventory, _)) = self.0.get(namespace) {
+            return Ok(Arc::clone(inventory));
+        }
+        let inventory = Arc::new(Inventory::read(state, namespace)?);
+        let until = runtime::now() + KEPT_MAX.min(now.elapsed() * KEPT_FACTOR);
+        self.0.insert(namespace.to_owned(), (Arc::clone(&inventory), until));
+        Ok(inventory)
+    }
+}
+
+/// The namespaces that have masters, those that have change sources, and those that have locks.
+pub(super) fn namespaces(state: &State) -> Result<[Vec<String>; 3], Fault> {
+    Ok([
+        masters::namespaces(state, NAMESPACES_MAX)?,
+        changesources::namespaces(state, NAMESPACES_MAX)?,
+        locks::namespaces(state, NAMESPACES_MAX)?,
+    ])
+}
+
+impl Inventory {
+    pub(super) fn read(state: &State, namespace: &str) -> Result<Inventory, Fault> {
+        let (read_at, reader) = (runtime::now(), Reader { state, namespace });
+        let masters = masters::list(state, namespace)?;
+        let reports = masters.iter().map(|master| reader.report(master));
+        let reports = reports.collect::<Result<Vec<_>, _>>()?;
+        let mut sources = reader.sources(&reports)?;
+        sources.sort_by_key(|Source { report, .. }| {
+            (report.master.is_some(), report.overdue_since_unix_ms().is_none())
+        });
+        let mut masters: Vec<_> = masters.into_iter().zip(reports).collect();
+        masters.sort_by_cached_key(|(it, _)| (it.lease.is_none(), !it.active, it.name.clone()));
+        let mut locks = reader.locks()?;
+        locks.sort_by_key(|lock| (lock.holding > 0, Reverse(lock.waiting)));
+        Ok(Inventory { read_at, masters, sources, locks })
+    }
+}
+
+struct Reader<'a> {
+    state: &'a State,
+    namespace: &'a str,
+}
+
+impl Reader<'_> {
+    fn report(&self, master: &masters::Master) -> Result<MasterReport, Fault> {
+        let stored = |key| self.value(plugin::MASTER_CLASS, &master.name, key);
+        let (idle, status) = (stored(plugin::IDLE_KEY)?, stored(plugin::STATUS_KEY)?);
+        Ok(MasterReport::new(master.name.clone(), master.lease, master.claims)
+            .with_records(idle.map(|it| it.value), status.map(|it| it.value)))
+    }
+
+    /// In order of their names.
+    fn sources(&self, masters: &[MasterReport]) -> Result<Vec<Source>, Fault> {
+        let records = changesources::list(self.state, self.namespace, None, None)?;
+        let records: BTreeMap<&str, &ChangeSource> =
+            records.iter().map(|record| (&*record.name, record)).collect();
+        let owners = records.iter().map(|(name, record)| (*name, record.claimant.as_ref()));
+        let recorded = owners.map(|(name, it)| (name, it.map(|it| &*it.master_name))).collect();
+        let by_lease: BTreeMap<u64, &String> =
+            masters.iter().filter_map(|master| Some((master.lease?, &master.name))).collect();
+        let describe = |report: SourceReport| {
+            let record = records.get(&*report.name).filter(|_| !report.is_shared);
+            let leases = record.map(|it| changesources::waiting(self.state, self.namespace, it.id));
+            let leases = leases.transpose()?.unwrap_or_default();
+            let waiters = leases.iter().filter_map(|lease| by_lease.get(lease).copied());
+            let group = record.and_then(|record| record.group.clone());
+            Ok(Source {
+                fence: record.and_then(|record| Some(record.claimant.as_ref()?.token)),
+                waiters: waiters.take(PARTIES_MAX).cloned().collect(),
+                waiting: leases.len(),
+                words: words([&report.name].into_iter().chain(&report.master).chain(&group)),
+                group,
+                report,
+            })
+        };
+        let polls = self.polls(masters, &recorded)?;
+        plugin::sources(masters, &recorded, polls).into_iter().map(describe).collect()
+    }
+
+    fn polls(&self, masters: &[MasterReport], recorded: &Recorded<'_>) -> Result<Polls, Fault> {
+        let mut names = plugin::source_names(masters, recorded);
+        // With one database, a source that was given up is in no master's list.
+        let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
+        let mut after = has_shared.then_some(0);
+        for _ in 0..OBJECT_PAGES_MAX {
+            let Some(id) = after else { break };
+            let page = values::list_objects(self.state, self.namespace, id, 0)?;
+            after = page.items.last().filter(|_| page.more).map(|object| object.id);
+            let polls = page.items.into_iter().filter(|it| it.class_name == plugin::POLL_CLASS);
+            names.extend(polls.map(|object| object.name));
+        }
+        let mut polls = Polls::new();
+        for name in names {
+            let stored = self.value(plugin::POLL_CLASS, &name, plugin::POLL_KEY)?;
+            let poll = stored.and_then(|it| Poll::parse(it.value, it.mod_revision));
+            polls.extend(poll.map(|poll| (name, poll)));
+        }
+        Ok(polls)
+    }
+
+    /// In order of their names.
+    fn locks(&self) -> Result<Vec<Lock>, Fault> {
+        let mut found: Vec<Lock> = Vec::new();
+        loop {
+            let after = found.last().map_or("", |lock| &lock.held.name);
+            let (page, more) = locks::list(self.state, self.namespace, after)?;
+            found.extend(page.into_iter().map(Lock::new));
+            if !more {
+                return Ok(found);
+            }
+        }
+    }
+
+    fn value(
+        &self,
+        class: &str,
+        name: &str,
+        key: &str,
+    ) -> Result<Option<values::Found<'_>>, Fault> {
+        let object = values::object_id(self.state, self.namespace, name, class)?;
+        object.map_or(Ok(None), |object| values::get(self.state, self.namespace, object, key))
+    }
+}
+
+impl Lock {
+    fn new(mut held: locks::Held) -> Lock {
+        let holders = held.holders.iter().map(|holder| &holder.party);
+        let parties = holders.chain(held.waiters.iter().map(|waiter| &waiter.party));
+        let texts = parties.flat_map(|it| &it.requester).flat_map(|it| [&it.label, &it.host]);
+        let words = words([&held.name].into_iter().chain(texts));
+        let (holding, waiting) = (held.holders.len(), held.waiters.len());
+        held.holders.truncate(PARTIES_MAX);
+        held.waiters.truncate(PARTIES_MAX);
+        Lock { held, holding, waiting, words }
+    }
+}
+
+fn words<'a>(texts: impl Iterator<Item = &'a String>) -> String {
+    texts.map(String::as_str).collect::<Vec<_>>().join(" ").to_lowercase()
+}

@@ -1,0 +1,273 @@
+//! The rows that are shown of a namespace: one page each of its masters, change sources and locks.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use holdfast_machine::locks::{self, CAPACITY_MAX, Party, Slots};
+use holdfast_machine::{grouped, masters};
+
+use super::inventory::{Inventory, Lock, PARTIES_MAX, Source};
+use super::query::{List, Paged, Query};
+use crate::grpc::NAMESPACE_DEFAULT;
+use crate::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX};
+use crate::plugin::{Layout, MasterReport, Takeover};
+use crate::words::{ago, human};
+
+/// The namespaces that are links. If there are more, the others can be typed.
+pub(super) const NAMESPACE_LINKS_MAX: usize = 12;
+/// The words of a search that count: each is looked for in every row.
+pub(super) const SEARCH_WORDS_MAX: usize = 8;
+/// An inventory that is older than one refresh says so.
+const UNTOLD_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// The namespaces that a viewer is offered.
+pub(super) struct Namespaces {
+    pub(super) chosen: String,
+    /// Each name with its link.
+    pub(super) links: Vec<(String, String)>,
+    pub(super) has_more: bool,
+}
+
+pub(super) struct Lists<'a> {
+    pub(super) masters: Paged<MasterRow<'a>>,
+    pub(super) sources: Paged<SourceRow<'a>>,
+    pub(super) locks: Paged<LockRow<'a>>,
+    pub(super) masters_alive: usize,
+    /// "13 of 14"
+    pub(super) owned: String,
+    pub(super) has_unowned: bool,
+    pub(super) has_sources: bool,
+    pub(super) has_locks: bool,
+    /// Whether the plug-in has stored what fills the further columns.
+    pub(super) has_layouts: bool,
+    pub(super) has_polls: bool,
+    pub(super) has_fences: bool,
+    /// The oldest overdue polls, and the number of all.
+    pub(super) overdue: Vec<Overdue<'a>>,
+    pub(super) overdue_count: usize,
+    pub(super) overdue_help: String,
+    /// How long ago the lists were read, if that matters.
+    pub(super) age: Option<String>,
+}
+
+pub(super) struct MasterRow<'a> {
+    pub(super) name: &'a str,
+    pub(super) state: &'static str,
+    pub(super) tone: &'static str,
+    /// How long its lease lasts, or when it was last active.
+    pub(super) lease: String,
+    pub(super) idle: Option<&'a str>,
+    /// The number of its change sources, and the link to them if it has any.
+    pub(super) owns: String,
+    pub(super) link: Option<String>,
+    pub(super) layout: &'static str,
+    pub(super) schedulers: Option<Names<'a>>,
+    pub(super) takeover: Option<(&'a Takeover, String)>,
+}
+
+pub(super) struct SourceRow<'a> {
+    pub(super) source: &'a Source,
+    pub(super) waiters: Names<'a>,
+    pub(super) last_poll: Option<String>,
+    pub(super) is_overdue: bool,
+}
+
+pub(super) struct LockRow<'a> {
+    pub(super) name: &'a str,
+    pub(super) holders: Parties<'a>,
+    pub(super) waiters: Parties<'a>,
+}
+
+/// The first names of a list, and how many are left out.
+pub(super) struct Names<'a> {
+    pub(super) first: &'a [String],
+    pub(super) more: usize,
+}
+
+/// The first holders or waiters of a lock, and how many are left out.
+pub(super) struct Parties<'a> {
+    pub(super) first: Vec<PartyRow<'a>>,
+    pub(super) more: usize,
+}
+
+pub(super) struct PartyRow<'a> {
+    pub(super) lease: u64,
+    pub(super) label: &'a str,
+    pub(super) host: &'a str,
+    /// The name of its slot; empty if slots have none.
+    pub(super) slot: &'a str,
+    /// "for 3 min · fence 12 · pid 4120"
+    pub(super) details: String,
+}
+
+impl Namespaces {
+    /// `used` have something to show, and `granted` are those of the viewer's credential.
+    ///
+    /// The first list that is not empty decides, so that a passing lock does not hide a namespace with masters.
+    pub(super) fn new(used: &[Vec<String>], granted: &[String], query: &Query) -> Namespaces {
+        let lists = || used.iter().map(Vec::as_slice).chain([granted]);
+        let asked = Some(&query.namespace).filter(|name| !name.is_empty());
+        let chosen = asked.or_else(|| {
+            let names = lists().find(|names| !names.is_empty())?;
+            names.iter().find(|name| *name == NAMESPACE_DEFAULT).or(names.first())
+        });
+        let chosen = chosen.map_or(NAMESPACE_DEFAULT, String::as_str).to_owned();
+        let all: BTreeSet<&String> = lists().flatten().collect();
+        let mut shown: BTreeSet<&String> = all.iter().copied().take(NAMESPACE_LINKS_MAX).collect();
+        shown.insert(&chosen);
+        let links = shown.into_iter().map(|name| (name.clone(), Query::namespace_link(name)));
+        Namespaces { links: links.collect(), has_more: all.len() > NAMESPACE_LINKS_MAX, chosen }
+    }
+
+    /// False for a site that has never heard of namespaces.
+    pub(super) fn matter(&self) -> bool {
+        self.links.len() > 1 || self.chosen != NAMESPACE_DEFAULT
+    }
+
+    pub(super) fn is_chosen(&self, name: &str) -> bool {
+        self.chosen == name
+    }
+}
+
+impl<'a> Lists<'a> {
+    /// `now` is the wall clock, as the time since 1970.
+    pub(super) fn new(inventory: &'a Inventory, query: &Query, now: Duration) -> Lists<'a> {
+        let Inventory { read_at, masters, sources, locks } = inventory;
+        let search = query.search.to_lowercase();
+        let wanted: Vec<&str> = search.split_whitespace().take(SEARCH_WORDS_MAX).collect();
+        let is_found = |words: &str| wanted.iter().all(|word| words.contains(word));
+        let is_shown = |source: &&Source| {
+            let owner = source.report.master.as_ref();
+            is_found(&source.words) && (query.owner.is_empty() || owner == Some(&query.owner))
+        };
+        let found_locks = locks.iter().filter(|lock| is_found(&lock.words));
+        let owned = sources.iter().filter(|source| source.report.master.is_some()).count();
+        let overdue = text::overdue(sources.iter().map(|source| &source.report), now);
+        Lists {
+            masters: query.page(List::Masters, masters.iter(), |(master, report)| {
+                MasterRow::new(master, report, query, now)
+            }),
+            sources: query
+                .page(List::Sources, sources.iter().filter(is_shown), |it| SourceRow::new(it, now)),
+            locks: query.page(List::Locks, found_locks, |lock| LockRow::new(lock, now)),
+            masters_alive: masters.iter().filter(|(master, _)| master.lease.is_some()).count(),
+            owned: format!("{} of {}", grouped(owned), grouped(sources.len())),
+            has_unowned: owned < sources.len(),
+            has_sources: !sources.is_empty(),
+            has_locks: !locks.is_empty(),
+            has_layouts: masters.iter().any(|(_, report)| report.has_status()),
+            has_polls: sources.iter().any(|source| source.report.has_poll()),
+            has_fences: sources.iter().any(|source| source.fence.is_some()),
+            overdue_count: overdue.len(),
+            overdue: overdue.into_iter().take(WARNINGS_MAX).collect(),
+            overdue_help: OVERDUE_HELP.join(" "),
+            age: Some(read_at.elapsed()).filter(|age| *age > UNTOLD_AGE_MAX).map(human),
+        }
+    }
+}
+
+impl<'a> MasterRow<'a> {
+    fn new(
+        master: &masters::Master,
+        report: &'a MasterReport,
+        query: &Query,
+        now: Duration,
+    ) -> MasterRow<'a> {
+        let (state, tone) = match (master.lease, master.active) {
+            (Some(_), _) => ("alive", "good"),
+            (None, true) => ("active", "plain"),
+            (None, false) => ("inactive", "off"),
+        };
+        let lease = match (master.lease, master.last_active_ms) {
+            (Some(_), _) => format!("{} left", human(Duration::from_millis(master.remaining_ms))),
+            (None, 0) => String::new(),
+            (None, unix_ms) => format!("none; last active {}", ago(unix_ms, now)),
+        };
+        let owns = text::owns(report);
+        MasterRow {
+            name: &report.name,
+            state,
+            tone,
+            lease,
+            idle: report.idle.as_deref(),
+            link: (owns != "0").then(|| query.owner_link(&report.name)),
+            owns,
+            layout: match report.layout() {
+                Some(Layout::Shared) => "shared",
+                Some(Layout::Separate) => "its own",
+                Some(Layout::Unknown) | None => "",
+            },
+            schedulers: report.schedulers().map(|names| Names::new(names, names.len())),
+            takeover: report.takeover().map(|takeover| (takeover, ago(takeover.at_unix_ms, now))),
+        }
+    }
+}
+
+impl<'a> SourceRow<'a> {
+    fn new(source: &'a Source, now: Duration) -> SourceRow<'a> {
+        SourceRow {
+            source,
+            waiters: Names::new(&source.waiters, source.waiting),
+            last_poll: text::last_poll(&source.report, now),
+            is_overdue: source.report.overdue_since_unix_ms().is_some(),
+        }
+    }
+}
+
+impl<'a> Names<'a> {
+    fn new(names: &'a [String], count: usize) -> Names<'a> {
+        let first = &names[..names.len().min(PARTIES_MAX)];
+        Names { first, more: count - first.len() }
+    }
+}
+
+impl<'a> LockRow<'a> {
+    fn new(Lock { held, holding, waiting, .. }: &'a Lock, now: Duration) -> LockRow<'a> {
+        let holder = |it: &'a locks::Holder| PartyRow {
+            slot: match (&held.slots, usize::try_from(it.slot)) {
+                (Slots::Named(names), Ok(slot)) => names.get(slot).map_or("", String::as_str),
+                (Slots::Named(_) | Slots::Count(_), _) => "",
+            },
+            ..PartyRow::new(held, it.lease, &it.party, Some(it.token), now)
+        };
+        let waiter = |it: &'a locks::Waiter| PartyRow::new(held, it.lease, &it.party, None, now);
+        let parties = |first: Vec<_>, all: usize| Parties { more: all - first.len(), first };
+        LockRow {
+            name: &held.name,
+            holders: parties(held.holders.iter().map(holder).collect(), *holding),
+            waiters: parties(held.waiters.iter().map(waiter).collect(), *waiting),
+        }
+    }
+}
+
+impl<'a> PartyRow<'a> {
+    fn new(
+        lock: &locks::Held,
+        lease: u64,
+        party: &'a Party,
+        fence: Option<u64>,
+        now: Duration,
+    ) -> PartyRow<'a> {
+        let who = party.requester.as_ref();
+        let since = Some(Duration::from_millis(party.since_wall_ms)).filter(|it| !it.is_zero());
+        let share = lock.capacity.map(|capacity| match party.weight.unwrap_or(capacity) {
+            weight if weight == capacity => "exclusive".to_owned(),
+            1 if capacity == CAPACITY_MAX => "shared".to_owned(),
+            weight if capacity == CAPACITY_MAX => format!("weight {weight}"),
+            weight => format!("{weight} of {capacity}"),
+        });
+        let details = [
+            since.map(|since| format!("for {}", human(now.saturating_sub(since)))),
+            share,
+            fence.map(|fence| format!("fence {fence}")),
+            who.filter(|who| who.pid != 0).map(|who| format!("pid {}", who.pid)),
+        ];
+        PartyRow {
+            lease,
+            label: who.map_or("", |who| &who.label),
+            host: who.map_or("", |who| &who.host),
+            slot: "",
+            details: details.into_iter().flatten().collect::<Vec<_>>().join(" · "),
+        }
+    }
+}

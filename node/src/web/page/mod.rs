@@ -1,0 +1,172 @@
+//! The status page: one read-only HTML document at `/`, with its style and script inside.
+//!
+//! This file decides what a caller may see, and collects it. `inventory` reads a namespace, `health`, `lists` and
+//! `events` prepare their parts, and `templates/` has the markup. The script fetches the same document again.
+//!
+//! Invariants:
+//! - No step waits for a quorum, another node or a disk.
+//! - All open pages together use one thread at most, which is not one of the runtime's.
+//! - A verdict is shown as out of date unless something proves it recent (`page.css`, `page.js`).
+
+mod document;
+mod events;
+mod health;
+mod inventory;
+mod lists;
+mod query;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{RawQuery, Request, State};
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use holdfast_machine::{Fault, backups};
+use holdfast_proto::v1;
+use openraft::Instant as _;
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::sync::Mutex;
+
+use crate::grpc::Calls;
+use crate::grpc::access::caller::Caller;
+use crate::node::Node;
+use crate::runtime;
+use crate::store::Network;
+use document::{Notice, Status};
+use health::{Facts, Health};
+use inventory::Inventories;
+use lists::{Lists, Namespaces};
+use query::Query;
+
+/// The page of a running node.
+pub(crate) fn routes(node: &Arc<Node>) -> Router {
+    let page = Page { node: Arc::clone(node), inventories: Arc::default() };
+    Router::new().route("/", get(show)).with_state(page)
+}
+
+/// The page of a node that does not run yet.
+pub(crate) fn waiting(why: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
+    let show = move || {
+        let notice = Notice::waiting(&why(), runtime::wall_ms());
+        std::future::ready(document::response(StatusCode::SERVICE_UNAVAILABLE, &notice))
+    };
+    Router::new().route("/", get(show))
+}
+
+/// What a secured node answers, if the request is that of a browser without a credential.
+pub(crate) fn refusal(request: &Request) -> Option<Response> {
+    let accepts = request.headers().get(header::ACCEPT)?.to_str().ok()?;
+    let is_browser = request.method() == Method::GET
+        && request.uri().path() == "/"
+        && accepts.contains("text/html")
+        && !request.headers().contains_key(header::AUTHORIZATION);
+    is_browser.then(|| {
+        let notice = Notice::secured(runtime::wall_ms());
+        let mut response = document::response(StatusCode::UNAUTHORIZED, &notice);
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        response
+    })
+}
+
+#[derive(Clone)]
+struct Page {
+    node: Arc<Node>,
+    /// Locked while a page is made, also after its caller has hung up.
+    inventories: Arc<Mutex<Inventories>>,
+}
+
+async fn show(
+    State(Page { node, inventories }): State<Page>,
+    caller: Option<Extension<Arc<Caller>>>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    let query = Query::parse(&query.unwrap_or_default());
+    let viewer = Viewer { calls: Calls(node), caller: caller.map(|Extension(caller)| caller) };
+    if !viewer.calls.may_read(viewer.caller.as_deref(), &v1::GetHealthRequest::default()) {
+        // The cluster was secured after this request had arrived.
+        return document::response(StatusCode::FORBIDDEN, &Notice::secured(runtime::wall_ms()));
+    }
+    let mut inventories = inventories.lock_owned().await;
+    runtime::blocking(move || {
+        viewer.render(&mut inventories, &query).unwrap_or_else(|fault| {
+            viewer.calls.0.stop_for(format!("read the state: {fault}"));
+            let text = "the state is damaged; this node is stopping\n";
+            (StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
+        })
+    })
+    .await
+}
+
+/// A node, and who looks at it.
+struct Viewer {
+    calls: Calls,
+    caller: Option<Arc<Caller>>,
+}
+
+impl Viewer {
+    fn render(&self, inventories: &mut Inventories, query: &Query) -> Result<Response, Fault> {
+        let node = &self.calls.0;
+        let state = node.applied.state();
+        let mut used = inventory::namespaces(&state)?;
+        used.iter_mut().for_each(|names| names.retain(|name| self.may_list(name)));
+        let credential = self.caller.as_deref().and_then(Caller::credential);
+        let granted = credential.map_or(&[][..], |credential| &credential.namespaces);
+        let namespaces = Namespaces::new(&used, granted, query);
+        let is_allowed = self.may_list(&namespaces.chosen);
+        let inventory = is_allowed.then(|| inventories.get(&state, &namespaces.chosen));
+        let inventory = inventory.transpose()?;
+
+        // Last, because a large inventory takes a moment.
+        let facts = facts(node, backups::last_wall_ms(&state)?);
+        let now = Duration::from_millis(facts.now_ms);
+        let mut events = node.recent_events();
+        events.retain(|event| event.namespace.is_empty() || self.may_list(&event.namespace));
+        let page = Status {
+            health: Health::new(&facts),
+            lists: inventory.as_deref().map(|it| Lists::new(it, query, now)),
+            events: events::lines(&events, &namespaces.chosen, now),
+            namespaces,
+            query,
+        };
+        let is_refused = !is_allowed && !query.namespace.is_empty();
+        Ok(document::response(
+            if is_refused { StatusCode::FORBIDDEN } else { StatusCode::OK },
+            &page,
+        ))
+    }
+
+    /// Whether the caller may make all the calls that would tell what the page shows of a namespace.
+    fn may_list(&self, name: &str) -> bool {
+        macro_rules! may {
+            ($($request:ident),+) => {$(self.calls.may_read(
+                self.caller.as_deref(),
+                &v1::$request { namespace: name.to_owned(), ..Default::default() },
+            ))&&+};
+        }
+        may!(ListMastersRequest, ListChangeSourcesRequest, ListLocksRequest, GetStateRequest)
+    }
+}
+
+fn facts(node: &Node, backup_unix_ms: u64) -> Facts {
+    let acked = node.raft.data_metrics().borrow_watched().last_quorum_acked;
+    let contacts = acked.map(|acked| acked.elapsed()).into_iter().chain(node.pace.silence());
+    Facts {
+        own: node.peers.own().node_id,
+        cluster_id: node.peers.own().cluster_id.clone(),
+        health: node.health(),
+        members: node.peers.roster().members(),
+        last_contact: contacts.min(),
+        backup_unix_ms,
+        security: match node.peers.security().in_effect() {
+            Network::Secured => v1::Security::Secured,
+            Network::Loopback => v1::Security::Loopback,
+            Network::Insecure => v1::Security::Insecure,
+        },
+        now_ms: runtime::wall_ms(),
+    }
+}

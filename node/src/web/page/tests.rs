@@ -1,0 +1,375 @@
+//! What the page says, from a real state and invented reports.
+
+use std::time::Duration;
+
+use askama::Template as _;
+use holdfast_machine::locks::{self, Requester, Slots, Want};
+use holdfast_machine::{
+    Command, Entry, LogPosition, Payload, Reply, Request, State, changesources, level, masters,
+    values,
+};
+use holdfast_proto::peer::{Event, FailOver, event::What};
+use holdfast_proto::v1::{
+    ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Security, Verdict,
+};
+use serde_json::{Value, json};
+
+use super::document::Status;
+use super::events;
+use super::health::{Facts, Health};
+use super::inventory::{Inventory, PARTIES_MAX};
+use super::lists::{Lists, NAMESPACE_LINKS_MAX, Namespaces, SEARCH_WORDS_MAX};
+use super::query::{Query, ROWS_MAX};
+use super::text::{Clock, Shown as _};
+use crate::plugin::{MASTER_CLASS, POLL_CLASS};
+
+const NOW: Duration = Duration::from_secs(1_700_000_000);
+const NOW_MS: u64 = NOW.as_secs() * 1000;
+
+/// A healthy cluster of three, as n1 knows it.
+struct Site {
+    facts: Facts,
+    state: State,
+    events: Vec<Event>,
+}
+
+fn namespace() -> String {
+    "default".to_owned()
+}
+
+impl Site {
+    fn new() -> Site {
+        let link = |node_id| Link { node_id, round_trip_us: Some(300), ..Link::default() };
+        let member = |node_id| MemberHealth {
+            node_id,
+            voter: true,
+            state: MemberState::Sound.into(),
+            report: Some(NodeReport {
+                node_id,
+                links: (1..=3).filter(|to| *to != node_id).map(link).collect(),
+                ..NodeReport::default()
+            }),
+            ..MemberHealth::default()
+        };
+        let health = ClusterHealth {
+            verdict: Verdict::Healthy.into(),
+            can_lose: 1,
+            leader_id: 2,
+            term: 7,
+            members: (1..=3).map(member).collect(),
+            broken_links: Vec::new(),
+        };
+        let facts = Facts {
+            own: 1,
+            cluster_id: String::new(),
+            health,
+            members: Default::default(),
+            last_contact: Some(Duration::ZERO),
+            backup_unix_ms: NOW_MS - 3 * 3_600_000,
+            security: Security::Loopback,
+            now_ms: NOW_MS,
+        };
+        let mut site = Site { facts, state: State::new(), events: Vec::new() };
+        for level in level::FIRST + 1..=level::WEIGHTS {
+            site.apply(Request::raise(level, 0).command);
+        }
+        site
+    }
+
+    fn apply(&mut self, command: Command) -> Reply {
+        let index = self.state.header().applied.map_or(0, |at| at.index + 1);
+        let requests = vec![Request { origin: None, command }];
+        let entry = Entry { clock_ms: 0, wall_ms: NOW_MS - 180_000, requests };
+        let applied = self.state.apply(LogPosition { index, term: 1 }, Payload::Batch(&entry));
+        applied.unwrap().responses.remove(0).outcome.unwrap()
+    }
+
+    /// Returns its lease.
+    fn master(&mut self, name: &str) -> u64 {
+        let (namespace, name) = (namespace(), name.to_owned());
+        let (instance, ttl_ms, grace_ms) = ([0; 32], 6_800, 0);
+        let open = masters::Command::OpenLease { namespace, name, instance, ttl_ms, grace_ms };
+        let Reply::Masters(masters::Reply::Lease { lease, .. }) =
+            self.apply(Command::Masters(open))
+        else {
+            panic!("no lease")
+        };
+        lease
+    }
+
+    /// The first lease owns it, and the others wait.
+    fn source(&mut self, name: &str, leases: &[u64]) {
+        let find = changesources::Command::FindId { namespace: namespace(), name: name.to_owned() };
+        let Reply::ChangeSources(changesources::Reply::Id(changesource)) =
+            self.apply(Command::ChangeSources(find))
+        else {
+            panic!("no id")
+        };
+        for &lease in leases {
+            let wait =
+                changesources::Command::Await { namespace: namespace(), changesource, lease };
+            self.apply(Command::ChangeSources(wait));
+        }
+    }
+
+    fn ask_for_lock(&mut self, name: &str, label: &str) {
+        let open = locks::Command::OpenLease { namespace: namespace(), ttl_ms: 9_000, grace_ms: 0 };
+        let Reply::Locks(locks::Reply::Lease { lease }) = self.apply(Command::Locks(open)) else {
+            panic!("no lease")
+        };
+        self.apply(Command::Locks(locks::Command::Ask {
+            namespace: namespace(),
+            name: name.to_owned(),
+            want: Want::Slots(Slots::Count(1)),
+            lease,
+            waits: true,
+            first_lease: 0,
+            requester: Some(Requester { host: "pc".to_owned(), pid: 9, label: label.to_owned() }),
+        }));
+    }
+
+    fn store(&mut self, class: &str, name: &str, key: &str, value: &Value) {
+        let (name, class_name) = (name.to_owned(), class.to_owned());
+        let find = values::Command::GetObjectId { namespace: namespace(), name, class_name };
+        let Reply::State(values::Reply::ObjectId(object)) = self.apply(Command::State(find)) else {
+            panic!("no id")
+        };
+        self.apply(Command::State(values::Command::Create {
+            namespace: namespace(),
+            object,
+            name: key.to_owned(),
+            value: value.to_string().into_bytes().into(),
+            fence: None,
+            token: None,
+        }));
+    }
+
+    fn silence(&mut self, id: u64, verdict: Verdict) {
+        let health = &mut self.facts.health;
+        (health.verdict, health.can_lose) = (verdict.into(), 0);
+        for member in &mut health.members {
+            if member.node_id == id {
+                (member.state, member.report) = (MemberState::Silent.into(), None);
+                (member.problem, member.silent_ms) = ("refused".to_owned(), 45_000);
+            }
+            let links = member.report.iter_mut().flat_map(|report| &mut report.links);
+            for link in links.filter(|link| link.node_id == id) {
+                (link.failing, link.since_ms) = (true, 45_000);
+            }
+        }
+    }
+
+    /// The markup of the page, without its style and script.
+    fn html(&self, query: &str) -> String {
+        let query = Query::parse(query);
+        let namespaces = Namespaces::new(&[], &[], &query);
+        let inventory = Inventory::read(&self.state, &namespaces.chosen).unwrap();
+        let page = Status {
+            health: Health::new(&self.facts),
+            lists: Some(Lists::new(&inventory, &query, NOW)),
+            events: events::lines(&self.events, &namespaces.chosen, NOW),
+            namespaces,
+            query: &query,
+        };
+        let html = page.render().unwrap();
+        html[html.find("<body>").unwrap()..html.find("<script").unwrap()].to_owned()
+    }
+
+    /// Checks that the words of the page have these texts, in this order. Returns the words.
+    #[track_caller]
+    fn says(&self, query: &str, texts: &[&str]) -> String {
+        let html = ["<bdi>", "</bdi>", "<code>", "</code>", "<b>", "</b>"]
+            .iter()
+            .fold(self.html(query), |html, inline| html.replace(inline, ""));
+        let between_tags = html.split('<').filter_map(|part| Some(part.split_once('>')?.1));
+        let words = between_tags.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ");
+        texts.iter().fold(&*words, |rest, text| {
+            rest.split_once(text).unwrap_or_else(|| panic!("no {text:?} in {rest:?}")).1
+        });
+        words
+    }
+}
+
+// H3
+#[test]
+fn a_healthy_cluster_is_shown_in_order() {
+    let mut site = Site::new();
+    let leases = [site.master("a"), site.master("b")];
+    site.source("git", &leases);
+    site.source("svn", &[]);
+    site.ask_for_lock("deploy", "make");
+    site.ask_for_lock("deploy", "cron");
+    let (from, to) = ("b".to_owned(), vec!["a".to_owned()]);
+    let moved = FailOver { from, to, sources: 1200, took_ms: 1_900, ..FailOver::default() };
+    let what = Some(What::FailOver(moved));
+    site.events.push(Event { at_unix_ms: NOW_MS - 12_000, namespace: "ci".to_owned(), what });
+    let texts = [
+        "Seen by n1 at 2023-11-14 22:13:20 UTC",
+        "Healthy at 2023-11-14 22:13:20 UTC One more node can fail. Leader n2 term 7 Voters sound 3 of 3",
+        "Last backup 3 h ago",
+        "No alarms",
+        "n2 leader sound",
+        "to n3 n1 0.3 ms 0.3 ms n2",
+        "a alive 6.8 s left 1 change source b alive 6.8 s left nothing",
+        "1 of 2 owned",
+        &format!("svn unowned git a {} b Locks", leases[1] + 2),
+        "deploy make on pc for 3 min · fence",
+        "· pid 9 cron on pc for 3 min · pid 9",
+        "12 s ago Fail-over: 1,200 change sources went from b to a, 1.9 s after",
+        "in namespace ci",
+    ];
+    assert!(!site.says("", &texts).contains("The lists are"));
+}
+
+// H3
+#[test]
+fn trouble_has_the_words_and_remedies_of_doctor() {
+    let mut site = Site::new();
+    site.silence(3, Verdict::Degraded);
+    site.facts.backup_unix_ms = 0;
+    let report = site.facts.health.members[1].report.as_mut().unwrap();
+    report.alarms.push("disk-low: 1 byte".to_owned());
+    let texts = [
+        "Degraded",
+        "No spare: one failure can stop writes. n3 unreachable 45 s, 1 alarm.",
+        "problem the leader cannot reach n3: refused start n3",
+        "problem alarm n2: disk-low: 1 byte free disk space on n2; see holdfast help disk-full",
+        "warning the cluster knows of no backup",
+        "n3 follower silent",
+        "n1 0.3 ms failing 45 s",
+    ];
+    site.says("", &texts);
+}
+
+// H3
+#[test]
+fn without_a_quorum_the_lists_say_how_old_they_are() {
+    let mut site = Site::new();
+    site.source("git", &[]);
+    site.silence(2, Verdict::NoQuorum);
+    site.silence(3, Verdict::NoQuorum);
+    let texts = [
+        "No quorum",
+        "1 of 3 voters answers (n1); n2 unreachable 45 s, n3 unreachable 45 s. n1 may only be cut off",
+        "The cluster had no quorum when n1 answered",
+        "bring back n2 or n3",
+        "as n1 knew them 45 s ago",
+        "git unowned",
+    ];
+    let words = site.says("", &texts);
+    assert!(!words.contains("is lost") && !words.contains("are lost"), "it cannot know: {words}");
+    site.facts.last_contact = Some(Duration::from_secs(50));
+    site.says("", &["as n1 knew them 50 s ago"]);
+    site.facts.last_contact = None;
+    site.says("", &["from before n1 started"]);
+    site.facts.health.verdict = Verdict::Unspecified.into();
+    site.says("", &["No verdict", "run holdfast status"]);
+}
+
+// H3
+#[test]
+fn a_site_with_one_database_is_shown_from_its_records() {
+    let mut site = Site::new();
+    site.master("b");
+    let takeover = json!({ "from": "a", "at": NOW.as_secs() - 180, "what": "claims" });
+    let status = json!({
+        "layout": "shared", "schedulers": ["all"], "change_sources": ["docs", "git"], "takeover": takeover,
+    });
+    site.store(MASTER_CLASS, "b", "status", &status);
+    let hung = json!({ "master": "b", "overdue_since": NOW.as_secs() - 720, "limit": 600 });
+    site.store(POLL_CLASS, "git", "poll", &hung);
+    site.store(POLL_CLASS, "svn", "poll", &json!({ "finished_at": NOW.as_secs() - 12 }));
+    let texts = [
+        "git gets no new changes: its poll on b has run for 12 min (limit 10 min) on that master, end",
+        "2 change sources all shared claims of a, 3 min ago",
+        "svn unowned 12 s ago git b never&ensp; overdue docs b",
+    ];
+    assert!(!site.says("", &texts).contains("No alarms"));
+}
+
+#[test]
+fn names_stay_text_wherever_they_appear() {
+    let name = "<i>&\"'\n\u{202e}שלום";
+    let shown = "<bdi>&#60;i&#62;&#38;&#34;&#39;<span class=\"control\" dir=\"ltr\">\\n</span>\
+                 <span class=\"control\" dir=\"ltr\">\\u{202e}</span>שלום</bdi>";
+    assert_eq!(name.isolated().to_string(), shown);
+    let mut site = Site::new();
+    let lease = site.master(name);
+    site.source(name, &[lease]);
+    site.ask_for_lock(name, "<i>");
+    let takeover = json!({ "from": name, "at": 1, "what": name });
+    site.store(
+        MASTER_CLASS,
+        name,
+        "status",
+        &json!({ "schedulers": [name], "takeover": takeover }),
+    );
+    site.store(POLL_CLASS, name, "poll", &json!({ "master": name, "overdue_since": 1 }));
+    let (from, to, first_source) = (name.to_owned(), vec![name.to_owned()], name.to_owned());
+    let moved = FailOver { from, to, first_source, sources: 1, ..FailOver::default() };
+    let (namespace, what) = (name.to_owned(), Some(What::FailOver(moved)));
+    site.events.push(Event { at_unix_ms: 1, namespace, what });
+    let html = site.html("");
+    assert_eq!(html.matches(shown).count(), 13, "{html}");
+    assert!(!html.contains("<i>") && !html.contains('\u{202e}'), "{html}");
+    let asked = site.html("namespace=%22%3Ci%3E&q=%22%3Ci%3E&owner=%22%3Ci%3E");
+    assert!(!asked.contains("<i>"), "{asked}");
+}
+
+#[test]
+fn long_lists_are_paged_and_searched_as_a_whole() {
+    let mut site = Site::new();
+    let lease = site.master("Owner");
+    (0..ROWS_MAX).for_each(|nth| site.source(&format!("git-{nth:02}"), &[lease]));
+    assert!(!site.html("").contains("class=\"pager\""));
+    site.source("last", &[]);
+    assert!(!site.says("", &["last unowned git-00", "1–25 of 26"]).contains("git-24"));
+    for beyond in ["sources=2", "sources=18446744073709551615"] {
+        assert!(!site.says(beyond, &["git-24", "26–26 of 26"]).contains("git-23"));
+    }
+    site.says("sources=-1&utm=1", &["1–25 of 26"]);
+    assert!(site.html("q=T").contains(r#"<a href="?q=T&#38;sources=2#sources">Next"#));
+    assert!(!site.says("q=24+oWNer", &["git-24"]).contains("git-23"));
+    assert!(!site.says("owner=Owner", &["git-24"]).contains("unowned"));
+    site.says("owner=Own", &["No change source matches"]);
+    let words = |count| format!("q={}nothing", "git+".repeat(count));
+    site.says(&words(SEARCH_WORDS_MAX - 1), &["No change source matches"]);
+    site.says(&words(SEARCH_WORDS_MAX), &["git-24"]);
+}
+
+#[test]
+fn a_long_queue_is_counted_and_still_searched() {
+    let mut site = Site::new();
+    site.ask_for_lock("a-quiet-one", "alone");
+    (0..=PARTIES_MAX).for_each(|nth| site.ask_for_lock("busy", &format!("job-{nth}")));
+    assert!(!site.says("", &["busy", "job-5", "a-quiet-one"]).contains("and 1 more"));
+    site.ask_for_lock("busy", "hidden");
+    assert!(!site.says("q=hidden", &["busy", "job-5", "and 1 more"]).contains("a-quiet-one"));
+}
+
+#[test]
+fn the_namespace_with_masters_is_shown_first() {
+    let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+    let chosen = |masters, locks, granted| {
+        Namespaces::new(&[list(masters), list(locks)], &list(granted), &Query::default()).chosen
+    };
+    assert_eq!(chosen(&["ci", "default"], &[], &[]), "default");
+    assert_eq!(chosen(&["prod"], &["default"], &[]), "prod");
+    assert_eq!(chosen(&[], &[], &["mine"]), "mine");
+    assert_eq!(chosen(&[], &[], &[]), "default");
+    for (count, has_more) in [(NAMESPACE_LINKS_MAX, false), (NAMESPACE_LINKS_MAX + 1, true)] {
+        let names = (0..count).map(|nth| nth.to_string()).collect();
+        let offered = Namespaces::new(&[names], &[], &Query::default());
+        assert_eq!((offered.links.len(), offered.has_more), (NAMESPACE_LINKS_MAX, has_more));
+    }
+}
+
+#[test]
+fn commands_end_where_the_sentence_goes_on() {
+    let text =
+        "see holdfast help members invite, or holdfast local join for a <local> one: holdfast ps";
+    let marked = "see <code>holdfast help members invite</code>, or <code>holdfast local join</code> for a \
+                  &#60;local&#62; one: <code>holdfast ps</code>";
+    assert_eq!(text.with_commands().to_string(), marked);
+    assert_eq!(Clock(u64::MAX).to_string(), "an unknown time");
+}
