@@ -128,7 +128,7 @@ async fn a_leader_that_lost_its_quorum_is_not_ready() -> anyhow::Result<()> {
 async fn what_is_no_page_and_no_method_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let endpoint = cluster.endpoint(0);
-    for path in ["/", "/ready", "/metrics/x"] {
+    for path in ["/v2", "/ready", "/metrics/x"] {
         let page = http::get(&endpoint, path).await?;
         ensure!(page.status == 404, "{path}: {page:?}");
     }
