@@ -38,7 +38,9 @@ use std::sync::Arc;
 
 use axum::middleware::{self, Next};
 use axum::{extract, response};
-use holdfast_machine::{Command, Origin, Reply, Request, Response, State, fenced, keyed, level, limits};
+use holdfast_machine::{
+    Command, Origin, Reply, Request, Response, State, fenced, keyed, level, limits,
+};
 use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, service::Routes};
@@ -229,7 +231,10 @@ impl Calls {
 
 impl Calls {
     /// A query's result. A fault means that the state is damaged: the node stops.
-    pub(crate) fn checked<T>(&self, result: Result<T, holdfast_machine::Fault>) -> Result<T, Status> {
+    pub(crate) fn checked<T>(
+        &self,
+        result: Result<T, holdfast_machine::Fault>,
+    ) -> Result<T, Status> {
         result.map_err(|fault| {
             self.0.stop_for(format!("read the state: {fault}"));
             Status::internal(fault.to_string())
