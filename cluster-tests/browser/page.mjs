@@ -184,9 +184,18 @@ const tests = {
     await shows(page, "Healthy");
     await page.goto("about:blank");
     proxy.fault = (response) => response.writeHead(502).end("gone");
-    await page.evaluate(() => history.back());
-    await until("the way back", () => page.url() === proxy.url);
+    await page.evaluate(() => void setTimeout(() => history.back(), 100));
+    await page.waitForURL(proxy.url, { waitUntil: "commit" });
+    await page.locator("body").waitFor();
     assert.notEqual(await verdict(page), "Healthy");
+
+    // Other browsers bring a page back from memory.
+    proxy.fault = null;
+    await page.goto(proxy.url);
+    await shows(page, "Healthy");
+    proxy.fault = () => {};
+    await page.evaluate(() => dispatchEvent(new PageTransitionEvent("pageshow", { persisted: true })));
+    assert.equal(await verdict(page), "Out of date");
   },
 
   async "without JavaScript the verdict has its time, and soon is old"() {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use askama::Template as _;
 use holdfast_machine::locks::{self, Requester, Slots, Want};
 use holdfast_machine::{
-    Command, Entry, LogPosition, Payload, Reply, Request, State, changesources, level, masters,
-    values,
+    Command, Entry, LogPosition, Origin, Payload, Reply, Request, State, changesources, level,
+    masters, sessions, values,
 };
 use holdfast_proto::peer::{Event, FailOver, event::What};
 use holdfast_proto::v1::{
@@ -30,6 +30,7 @@ const NOW_MS: u64 = NOW.as_secs() * 1000;
 struct Site {
     facts: Facts,
     state: State,
+    session: Option<u64>,
     events: Vec<Event>,
 }
 
@@ -69,16 +70,22 @@ impl Site {
             security: Security::Loopback,
             now_ms: NOW_MS,
         };
-        let mut site = Site { facts, state: State::new(), events: Vec::new() };
+        let mut site = Site { facts, state: State::new(), session: None, events: Vec::new() };
         for level in level::FIRST + 1..=level::WEIGHTS {
             site.apply(Request::raise(level, 0).command);
         }
-        site
+        let open = Command::Session(sessions::Command::Open { idle_ms: 10_000 });
+        let Reply::Session(sessions::Reply::Opened { session, .. }) = site.apply(open) else {
+            panic!("no session")
+        };
+        Site { session: Some(session), ..site }
     }
 
     fn apply(&mut self, command: Command) -> Reply {
         let index = self.state.header().applied.map_or(0, |at| at.index + 1);
-        let requests = vec![Request { origin: None, command }];
+        let origin =
+            |session| Origin { session, seq: index, first_incomplete: index, resent: false };
+        let requests = vec![Request { origin: self.session.map(origin), command }];
         let entry = Entry { clock_ms: 0, wall_ms: NOW_MS - 180_000, requests };
         let applied = self.state.apply(LogPosition { index, term: 1 }, Payload::Batch(&entry));
         applied.unwrap().responses.remove(0).outcome.unwrap()
@@ -203,6 +210,7 @@ fn a_healthy_cluster_is_shown_in_order() {
     let moved = FailOver { from, to, sources: 1200, took_ms: 1_900, ..FailOver::default() };
     let what = Some(What::FailOver(moved));
     site.events.push(Event { at_unix_ms: NOW_MS - 12_000, namespace: "ci".to_owned(), what });
+    let git = changesources::get(&site.state, "default", 1).unwrap().unwrap();
     let texts = [
         "Seen by n1 at 2023-11-14 22:13:20 UTC",
         "Healthy at 2023-11-14 22:13:20 UTC One more node can fail. Leader n2 term 7 Voters sound 3 of 3",
@@ -212,7 +220,7 @@ fn a_healthy_cluster_is_shown_in_order() {
         "to n3 n1 0.3 ms 0.3 ms n2",
         "a alive 6.8 s left 1 change source b alive 6.8 s left nothing",
         "1 of 2 owned",
-        &format!("svn unowned git a {} b Locks", leases[1] + 2),
+        &format!("svn unowned git a {} b Locks", git.claimant.unwrap().token),
         "deploy make on pc for 3 min · fence",
         "· pid 9 cron on pc for 3 min · pid 9",
         "12 s ago Fail-over: 1,200 change sources went from b to a, 1.9 s after",
