@@ -25,6 +25,7 @@ from tests.support.hidden import (  # noqa: F401 - fixtures
 from tests.support.patience import (  # noqa: F401 - fixtures
     _default_limits,
     early_last_copy,
+    no_copies,
     no_probes,
     slow_nodes,
 )

@@ -2,9 +2,9 @@
 
 A call is sent as one or more *copies*. A copy goes to one endpoint and ends with an answer, or is
 lost (the connection broke, or the node itself does not know). When a copy has not been answered for
-a while another one goes to another endpoint beside it, so that a node that hangs costs a second and
-not the deadline. A node without a leader holds a call until there is one, so a copy that is
-not answered at once is nothing unusual.
+a while another one goes to another endpoint beside it, so that a node that hangs costs at most a
+second and not the deadline (``hedge``). A node without a leader holds a call until there is one, so
+a copy that is not answered at once is nothing unusual.
 
 Invariants:
 - All copies of a write carry the same seq, and only the first is not marked as resent.
@@ -34,6 +34,7 @@ from holdfast._engine import answer, rpc, task
 from holdfast._engine.answer import Answer, Fate, Reach
 from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.endpoint import ConnectError, Endpoint, Link
+from holdfast._engine.hedge import Hedge
 from holdfast._engine.pool import ForeignClusterError
 from holdfast._engine.task import Mailbox, wait
 from holdfast.errors import (
@@ -55,15 +56,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("holdfast")
 
-_COPIES_MAX = 4
-"""Most copies of one call in the air together: enough to get around two nodes that hang."""
 _PAUSE_FIRST = 0.02
 """Pause after all endpoints have failed once, in seconds; doubles from round to round."""
 _PAUSE_MAX = 0.4
 """Longest pause between rounds: about an election, after which a leader can be found."""
-ATTEMPT_SECONDS = 1.0
-"""How long one node may leave a call unanswered before a copy of it is also sent to another one.
-Never more than a quarter of the call's own time, and growing from copy to copy."""
 _FIRST_SHARE = 0.8
 """In how much of a first run's time nodes may carry copies out. They hold a copy until nearly the
 end of that while there is no leader, and the rest is for their word that it was not carried out:
@@ -116,6 +112,8 @@ class Plan(Generic[R]):
     """The response in what comes of that."""
     header: Callable[[R], ResponseHeader]
     """The header of a response."""
+    size: int | None = None
+    """Of the request, in bytes; None if the answer comes in parts."""
 
 
 async def run(
@@ -179,7 +177,9 @@ class _Copies(Generic[R]):
         self._closing = min(self._carried_out_by.remaining() * _CLOSING_SHARE, _CLOSING_MAX)
         self._progress = _Progress(pool, plan, is_further=nth == Run.FURTHER)
         self._round = _Round(pool)
-        self._hedge = _Hedge(deadline, is_allowed=nth != Run.FIRST)
+        self._hedge = Hedge(
+            pool.latencies, plan.kind, plan.size, deadline, is_allowed=nth != Run.FIRST
+        )
         self._landed: Mailbox[_Flight[R]] = Mailbox()
         self._flights: dict[str, Future[None]] = {}
 
@@ -202,6 +202,7 @@ class _Copies(Generic[R]):
                 flight = await self._landed.get(self._time_to_wait(pause))
                 if flight is not None:
                     del self._flights[flight.endpoint.address]
+                    self._hedge.note_landed(flight.endpoint, self._term_of(flight))
                     if flight.answer is None or flight.answer.reason is not None:
                         self._reach_by = None
                     response = self._progress.take_in(flight)
@@ -253,6 +254,13 @@ class _Copies(Generic[R]):
         """Whether it is time to give up, as every endpoint has failed."""
         has_failed = pause is not None and not self._flights
         return has_failed and self._reach_by is not None and self._reach_by.has_passed()
+
+    def _term_of(self, flight: _Flight[R]) -> int | None:
+        """The term of the node that carried a copy out or refused it."""
+        if flight.response is not None:
+            return self._plan.header(flight.response).term
+        said = flight.answer
+        return said.header.term if said and said.header and said.fate == Fate.REFUSED else None
 
     def _launch(self, endpoint: Endpoint) -> None:
         self._flights[endpoint.address] = task.start(self._transmit(endpoint))
@@ -511,39 +519,3 @@ class _Round:
     def begin_again(self) -> None:
         self._tried.clear()
         self._number += 1
-
-
-class _Hedge:
-    """When to send another copy beside those in the air."""
-
-    def __init__(self, deadline: Deadline, *, is_allowed: bool) -> None:
-        self.copies = 1
-        self._is_allowed = is_allowed
-        self._wait = min(ATTEMPT_SECONDS, deadline.remaining() / 4)
-        self._at = time.monotonic() + self._wait
-        self._newest: tuple[Endpoint, float] | None = None
-
-    @property
-    def may_add(self) -> bool:
-        return self._is_allowed and self.copies < _COPIES_MAX
-
-    def note_sent(self, endpoint: Endpoint) -> None:
-        now = time.monotonic()
-        self._newest = (endpoint, now)
-        self._at = now + self._wait
-
-    def remaining(self) -> float:
-        return max(0.0, self._at - time.monotonic())
-
-    def is_due(self) -> bool:
-        return self.may_add and time.monotonic() >= self._at
-
-    def add_copy(self) -> None:
-        now = time.monotonic()
-        if self._newest is not None and now - self._newest[1] >= ATTEMPT_SECONDS:
-            # However short the call's own time is, less silence is no reason to suspect a node.
-            self._newest[0].mark_bad()
-            self._newest = None
-        self.copies += 1
-        self._wait *= 1.5
-        self._at = now + self._wait

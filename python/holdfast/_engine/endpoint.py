@@ -101,6 +101,10 @@ class Endpoint:
         """The cluster that answered here last; empty until one has."""
         self.home = ""
         """The cluster that the client used when that last answered here."""
+        self.connect_took = 0.0
+        """Seconds that the last connection took to make; 0.0 before the first."""
+        self.connected_at = 0.0
+        """When it was made, by ``time.monotonic``."""
         self._target: tuple[str, int] = ("", 0)
         try:
             self._target = split(address)
@@ -115,6 +119,8 @@ class Endpoint:
         self._closings = 0
         self._failures = 0
         self._avoid_until = 0.0
+        self._silence = 0.0  # seconds since its last answer in which a call waited for one
+        self._silence_until = 0.0
 
     @property
     def link(self) -> Link | None:
@@ -145,6 +151,20 @@ class Endpoint:
         """It answered: use it again without delay."""
         self._failures = 0
         self._avoid_until = 0.0
+        self._silence = 0.0
+
+    def note_silence(self, since: float, seconds_max: float) -> None:
+        """A call has waited for it since then; marks it as bad after so much silence in all.
+
+        The silence adds up over calls, as each of them may be answered elsewhere before the limit.
+        For the loop's thread.
+        """
+        now = time.monotonic()
+        self._silence += now - max(since, self._silence_until)
+        self._silence_until = now
+        if self._silence >= seconds_max:
+            self._silence = 0.0
+            self.mark_bad()
 
     def mark_bad(self) -> None:
         """It failed or did not answer in time: prefer others for a while.
@@ -207,6 +227,7 @@ class Endpoint:
             # One that does not answer leaves time for another.
             seconds = CONNECT_SECONDS / min(len(addresses), 2)
             tls = None if credential is None else Tls(credential)
+            began = time.monotonic()
             try:
                 connection = await task.within(seconds, _dial(self._loop, family, address, tls))
             except TimeoutError:
@@ -215,6 +236,8 @@ class Endpoint:
             except OSError as failure:
                 error = ConnectError(failure.strerror or str(failure))
                 continue
+            self.connected_at = time.monotonic()
+            self.connect_took = self.connected_at - began
             return Link(self._loop, connection, self.address)
         raise error
 

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 
 from holdfast._engine.credential import Credential, unusable
 from holdfast._engine.endpoint import Endpoint
+from holdfast._engine.hedge import Latencies
 from holdfast._engine.told import Told, ids_of
 from holdfast._engine.unity import Unity
 from holdfast.errors import other_cluster
@@ -71,6 +72,7 @@ class Pool:
         """What that cluster has told the client; None until it has replaced another one."""
         self.token_changes = 0
         """How often the credential file had another token than before."""
+        self.latencies = Latencies()
         self._path = credential
         self._credential: Credential | None = None
         self._follows_file = not addresses

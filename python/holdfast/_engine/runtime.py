@@ -94,7 +94,7 @@ class Runtime:
         """Makes a call that may be repeated at will."""
         encoded = request.SerializeToString()
         home = self.pool.home_of(request, cluster)
-        plan = self._plan(call, Kind.READ, lambda _: encoded, home)
+        plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), home)
         return self.learn(await self._run(plan, deadline, reach_by))
 
     async def ask(
@@ -102,7 +102,7 @@ class Runtime:
     ) -> Res:
         """Asks one node, once, whichever cluster it belongs to."""
         encoded = request.SerializeToString()
-        plan = self._plan(call, Kind.READ, lambda _: encoded, "")
+        plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), "")
         return await copies.run_at(self.pool, plan, self.pool.at(address), deadline)
 
     async def write(
@@ -150,7 +150,7 @@ class Runtime:
             seq.stamp(request, is_resent=is_resent)
             return request.SerializeToString()
 
-        plan = self._plan(call, Kind.WRITE, encode, seq.session.cluster)
+        plan = self._plan(call, Kind.WRITE, encode, request.ByteSize(), seq.session.cluster)
         return self.learn(await copies.run(self.pool, plan, deadline, nth))
 
     async def stream(
@@ -229,7 +229,7 @@ class Runtime:
             raise other_cluster(cluster or "", self.pool.cluster)
 
     def _plan(
-        self, call: Call[Req, Res], kind: Kind, encode: Encode, cluster: str | None
+        self, call: Call[Req, Res], kind: Kind, encode: Encode, size: int, cluster: str | None
     ) -> Plan[Res]:
         def send(link: Link, is_resent: bool, seconds: float) -> Future[bytes]:
             request = encode(is_resent)
@@ -243,7 +243,7 @@ class Runtime:
             return answered
 
         name = f"{call.service}.{call.name}"
-        return Plan(name, kind, cluster, send, call.response.FromString, header_of)
+        return Plan(name, kind, cluster, send, call.response.FromString, header_of, size)
 
 
 def header_of(response: Message) -> ResponseHeader:

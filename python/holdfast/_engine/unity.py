@@ -5,7 +5,8 @@ configured endpoints are asked once whose they are; if another cluster lives the
 and names both. Otherwise it would depend on chance which of them a program uses.
 
 Endpoints that do not answer about as soon as the first one did hold nobody up: they are passed
-over.
+over. A slow first answer may have waited for an election, so then its node is asked as well, to
+learn how soon a node can answer.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class Unity:
             if checking is None:
                 checking = self._checking = Future()
         if is_mine:
-            seconds = min(max(2 * first_took, _WAIT_MIN), _WAIT_MAX)
+            seconds = _wait_after(first_took)
             task.start(self._check(seconds)).add_done_callback(lambda done: self._end(done))
         await wait(task.follow(checking))
 
@@ -83,8 +84,14 @@ class Unity:
         others = [endpoint for endpoint in self._pool.configured() if endpoint is not home]
         unconnected = [other for other in others if other.link is None]
         asked = [(other, task.start(_cluster_of(other, seconds))) for other in others]
+        began = time.monotonic()
+        if others and seconds > _WAIT_MIN:
+            await _cluster_of(home, seconds)
+            # The others also have to connect, which takes as long again.
+            seconds = min(seconds, _wait_after(2 * (time.monotonic() - began)))
         for other, asking in asked:
-            cluster = await wait(asking)
+            await task.first_or_cancel(max(0.0, began + seconds - time.monotonic()), asking)
+            cluster = None if asking.cancelled() else asking.result()
             link = other.link
             if link is not None and other in unconnected and other is not self._pool.best():
                 # Most clients never need it again.
@@ -98,6 +105,11 @@ class Unity:
             # So that a cluster that is restored there is recognised, even if the first stays dead.
             other.home = cluster or other.home
         self.is_certain = True
+
+
+def _wait_after(took: float) -> float:
+    """How long the other endpoints have to answer, if one took so many seconds."""
+    return min(max(2 * took, _WAIT_MIN), _WAIT_MAX)
 
 
 async def _cluster_of(endpoint: Endpoint, seconds: float) -> str | None:

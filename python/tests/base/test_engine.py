@@ -17,7 +17,8 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast import BadRequest, Client, NotApplied, OutcomeUnknown, SessionExpired, Unavailable
-from holdfast._engine import rpc, task
+from holdfast._engine import hedge, rpc, task, unity
+from holdfast._engine.copies import Kind
 from holdfast._engine.session import UNDECIDED_MAX, Session
 from holdfast._wire import calls, state_pb2
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
@@ -25,7 +26,17 @@ from holdfast._wire.state_pb2 import SetStateResponse
 from tests.support.cluster import wait_until, wait_until_disconnected
 from tests.support.fork import in_child
 from tests.support.proxy import Flow
-from tests.support.scale import HANG, NEVER, bound, expiring, lasting, report, scale, summary
+from tests.support.scale import (
+    HANG,
+    NEVER,
+    bound,
+    expiring,
+    is_timed,
+    lasting,
+    report,
+    scale,
+    summary,
+)
 
 
 def _set(object_id, name, value, namespace):
@@ -340,20 +351,96 @@ def test_counter_is_exact_while_connections_break(hidden_cluster, namespace):
 
 # G3
 @pytest.mark.usefixtures("no_probes")
-def test_hanging_leader_costs_a_second_not_the_deadline(electing_cluster, namespace):
-    leader = electing_cluster.leader()
-    # The client does not notice that the connection hangs: only a second copy can help.
-    with electing_cluster.client(namespace=namespace, deadline=bound(2.8)) as client:
-        object_id = client.state.get_object_id("a", "A")
+def test_hanging_leader_costs_little_more_than_the_election(electing_cluster, namespace):
+    leader, endpoints = electing_cluster.leader(), electing_cluster.endpoints
+    others = endpoints[:leader] + endpoints[leader + 1 :]
+
+    def written(client, key):
+        assert client.state.set(object_id, key, b"1").written
+        return time.monotonic() - began
+
+    # The clients do not notice that a connection hangs: only a second copy can help.
+    with contextlib.ExitStack() as stack:
+        connected, new, beside = (
+            stack.enter_context(Client(addresses, namespace=namespace))
+            for addresses in ([endpoints[leader], *others], [endpoints[leader], *others], others)
+        )
+        object_id = connected.state.get_object_id("a", "A")
+        beside.state.get_object_id("a", "A")
         electing_cluster.signal(leader, signal.SIGSTOP)
-        try:
-            began = time.monotonic()
-            assert client.state.set(object_id, "key", b"1").written
-            took = time.monotonic() - began
-        finally:
-            electing_cluster.signal(leader, signal.SIGCONT)
+        stack.callback(electing_cluster.signal, leader, signal.SIGCONT)
+        began = time.monotonic()
+        # A follower holds the write of `beside` until there is a new leader.
+        with ThreadPoolExecutor(3) as threads:
+            took, new_took, ready = threads.map(written, (connected, new, beside), "abc")
+    report("python: a new leader when the old one hangs", f"{ready * 1000:.0f} ms")
     report("python: a write while the leader hangs", f"{took * 1000:.0f} ms")
-    assert took < bound(2.8)
+    report("python: a new client's write while the leader hangs", f"{new_took * 1000:.0f} ms")
+    assert took < ready + bound(0.15)
+    # An election with a split vote is not the client's delay.
+    assert new_took < max(bound(1.0), ready + 0.35)
+
+
+def _note_contexts(client):
+    """A list that gets the context of each copy of the client's writes."""
+    session, contexts = client.engine.runtime.sessions._current, []
+
+    def context(seq, *, is_resent):
+        contexts.append(Session.context(session, seq, is_resent=is_resent))
+        return contexts[-1]
+
+    session.context = context
+    return contexts
+
+
+# G3, G4
+@pytest.mark.usefixtures("no_probes")
+def test_early_copy_has_the_same_number_and_is_marked(behind, hidden_cluster, monkeypatch):
+    client, object_id = behind
+    monkeypatch.setattr(hedge, "_EARLY_MIN", 0.05)
+    monkeypatch.setattr(hedge, "ATTEMPT_SECONDS", NEVER)
+    _connect_to_all(client)
+    contexts = _note_contexts(client)
+    for proxy in hidden_cluster.proxies:
+        proxy.up = Flow.HOLD
+    request = _set(object_id, "key", b"1", client.namespace)
+    writing = client.engine.write(calls.SET_STATE, request, deadline=NEVER)
+    wait_until(lambda: len(contexts) > 1, "there is a second copy")
+    for proxy in hidden_cluster.proxies:
+        proxy.up = Flow.PASS
+    assert writing.result(HANG).written
+    assert [(one.seq, one.resent) for one in contexts[:2]] == [
+        (contexts[0].seq, False),
+        (contexts[0].seq, True),
+    ]
+
+
+# G3
+def test_far_nodes_get_few_copies(behind, hidden_cluster):
+    client, object_id = behind
+    contexts, writes = _note_contexts(client), 40 if is_timed() else 1
+    for proxy in hidden_cluster.proxies:
+        proxy.delay = 0.15
+    for n in range(writes):
+        assert client.state.set(object_id, "key", b"%d" % n).written
+    copied = len({one.seq for one in contexts if one.resent})
+    report("python: writes copied at round trips of 300 ms", f"{copied} of {writes}")
+    assert client.engine.runtime.pool.latencies.peak(Kind.WRITE) >= 0.3 or copied
+    assert copied / writes < bound(0.05)
+
+
+@pytest.mark.usefixtures("no_probes")
+def test_slow_first_answer_is_no_reason_to_wait_for_a_silent_node(hidden_cluster, monkeypatch):
+    monkeypatch.setattr(unity, "_WAIT_MAX", NEVER)
+    with hidden_cluster.client() as client:
+        client.masters.list_masters()
+        pool = client.engine.runtime.pool
+        for proxy in hidden_cluster.proxies:
+            if proxy.address != pool.home().address:
+                proxy.up = Flow.HOLD
+        pool.unity.is_certain = False
+        task.start(pool.unity.check(first_took=NEVER)).result(HANG)
+        assert pool.unity.is_certain
 
 
 # N5, G5: what was acknowledged stays, and a call sees the length of the election.

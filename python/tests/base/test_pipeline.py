@@ -21,10 +21,10 @@ CALLS = 300  # more than a stream takes
 
 
 @pytest.fixture
-def held(hidden_cluster, namespace, monkeypatch):
+def held(hidden_cluster, namespace, monkeypatch, request):
     """Reads that are on their way, held up before the first node; and its pipeline."""
     # They stay there: no copy goes to another node, and the connection is not given up.
-    monkeypatch.setattr("holdfast._engine.copies.ATTEMPT_SECONDS", NEVER)
+    request.getfixturevalue("no_copies")
     monkeypatch.setattr("holdfast._engine.http2.PROBE_TIMEOUT_SECONDS", NEVER)
     with hidden_cluster.client(namespace=namespace) as client:
         object_id = client.state.get_object_id("a", "A")
@@ -37,8 +37,8 @@ def held(hidden_cluster, namespace, monkeypatch):
         monkeypatch.setattr(pool, "in_order", lambda: [endpoint])
         proxy = hidden_cluster.proxies[hidden_cluster.endpoints.index(link.authority)]
         proxy.up = Flow.HOLD
-        request = GetStateRequest(namespace=namespace, object_id=object_id, name="key")
-        reads = [client.engine.read(calls.GET_STATE, request, deadline=HANG) for _ in range(CALLS)]
+        asked = GetStateRequest(namespace=namespace, object_id=object_id, name="key")
+        reads = [client.engine.read(calls.GET_STATE, asked, deadline=HANG) for _ in range(CALLS)]
         waiting.run(lambda: task.sleep(0))  # Calls begin in their order.
         yield link.pipeline, reads, proxy
         proxy.up = Flow.PASS

@@ -20,7 +20,7 @@ from holdfast._engine import rpc
 from holdfast._wire import calls
 from tests.support.patience import hurried
 from tests.support.peer import Peer
-from tests.support.scale import HANG, NEVER, expiring
+from tests.support.scale import HANG, expiring
 from tests.support.status import encoded_status
 
 VECTORS = json.loads(
@@ -89,10 +89,9 @@ def node(script):
 
 @pytest.mark.parametrize("script", VECTORS["scripts"], ids=lambda script: script["name"])
 @pytest.mark.usefixtures("early_last_copy")
-def test_script_ends_in_its_outcome(script, node, monkeypatch):
+def test_script_ends_in_its_outcome(script, node, request):
     if "silence" not in script["fates"]:
-        # A node that is only late gets no further copy.
-        monkeypatch.setattr("holdfast._engine.copies.ATTEMPT_SECONDS", NEVER)
+        request.getfixturevalue("no_copies")
     copies, is_write = script["copies"], script["call"] == "write"
     deadline = HANG if copies else expiring(0.5)
     with Client(f"127.0.0.1:{node.server_address[1]}", deadline=deadline) as client:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from holdfast._engine import copies, endpoint, http2, unity
+from holdfast._engine import copies, endpoint, hedge, http2, unity
 from holdfast._flavour import ClientFacade
 from holdfast.stm import Store
 from tests.support.cluster import wait_until
@@ -17,12 +17,23 @@ from tests.support.scale import NEVER, STALL, bound, is_timed
 
 @pytest.fixture(autouse=True)
 def _default_limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The default deadline of clients and the default budget of stores are time bounds, too."""
+    """The default deadline of clients and the default budget of stores are time bounds, too.
+
+    So is the wait before an early copy, which adds entries to the log that some tests count.
+    """
     if request.node.get_closest_marker("default_limits"):
         return
     for kind, name in ((ClientFacade, "deadline"), (Store, "budget")):
         defaults = kind.__init__.__kwdefaults__
         monkeypatch.setitem(defaults, name, bound(defaults[name]))
+    monkeypatch.setattr(hedge, "_EARLY_MIN", bound(hedge._EARLY_MIN))
+
+
+@pytest.fixture
+def no_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node that is only late causes no further copy in the first quarter of the deadline."""
+    for name in ("_EARLY_MIN", "ATTEMPT_SECONDS"):
+        monkeypatch.setattr(hedge, name, NEVER)
 
 
 @pytest.fixture
