@@ -55,7 +55,7 @@ pub(super) async fn follow(node: Arc<Node>, links: Links) {
 pub(super) fn take_over(node: &Node) -> Result<(), Failure> {
     if let Some(authority) = trust::authority(&node.applied.state())? {
         node.peers.security().trust(|trust| trust.network = Network::Secured);
-        node.peers.security().certify(node.peers.own().node_id, authority)?;
+        node.peers.security().certify(node.peers.own().node_id, &node.config, authority)?;
     }
     Ok(())
 }
