@@ -7,6 +7,8 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{HANG, PATIENCE, holdfast, slow_elections};
 
+/// The address of the first node, on the default ports.
+const FIRST_NODE: &str = "127.0.0.1:7480";
 /// What a command prints stands behind it.
 const PRINTS: &str = "#=>";
 
@@ -48,6 +50,10 @@ impl Scratch {
         };
         // The ports of the page may be taken.
         let command = command.replace("cluster up ", "cluster up --base-port 0 ");
+        let command = match command.contains(FIRST_NODE) {
+            true => command.replace(FIRST_NODE, &self.address()?),
+            false => command,
+        };
         if command.contains("status") {
             return self.status(&command);
         }
@@ -64,6 +70,13 @@ impl Scratch {
 }
 
 impl Scratch {
+    /// The client address of a node.
+    fn address(&self) -> anyhow::Result<String> {
+        let listed: serde_json::Value =
+            serde_json::from_slice(&self.run("holdfast members -o json")?.stdout)?;
+        Ok(listed["members"][0]["address"].as_str().context("an address")?.to_owned())
+    }
+
     /// Waits until the status is what the comment on its line says: degraded, or else healthy.
     fn status(&self, command: &str) -> anyhow::Result<()> {
         let (began, exit) = (Instant::now(), if command.contains("degraded") { 6 } else { 0 });
