@@ -24,7 +24,6 @@ use crate::raft::inbox::Inbox;
 use crate::raft::log::Log;
 use crate::raft::machine::{Applied, StateMachine, applied_index, snapshot_meta};
 use crate::raft::network::Peers;
-use crate::raft::notices::Notices;
 use crate::raft::outbox::Factory;
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::repair::open_log;
@@ -88,14 +87,12 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     take_stock(&peers, &raft_log, &applied, first_term).await?;
     let ms = Duration::from_millis;
     let pace = Pace::new(ms(config.heartbeat_ms), ms(config.election_min_ms));
-    let notices = Notices::default();
     let committed = Arc::new(Committed::new(raft_log.clone(), &applied, stop_reason.clone()));
     let factory = Factory {
         log: raft_log,
         peers: peers.clone(),
         counters: Arc::clone(&snapshots),
         pace: Arc::clone(&pace),
-        notices: notices.clone(),
     };
     let raft = start_raft(&config, factory, machine, forms).await?;
     let tasks = runtime::Tasks::default();
@@ -135,7 +132,6 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         measures: Measures::default(),
         changing: tokio::sync::Mutex::new(()),
         pace,
-        notices,
         alarms: Alarms::default(),
         stop_reason,
         tasks,

@@ -23,7 +23,6 @@ use crate::quota::Quota;
 use crate::raft::inbox::Inbox;
 use crate::raft::machine::{Applied, applied_index};
 use crate::raft::network::Peers;
-use crate::raft::notices::Notices;
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::reports::Reports;
 use crate::raft::types::Raft;
@@ -69,7 +68,6 @@ pub(crate) struct Node {
     /// makes it one change at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) pace: Arc<Pace>,
-    pub(crate) notices: Notices,
     pub(crate) alarms: Alarms,
     /// Set once, by whatever makes the node stop by itself.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
@@ -200,7 +198,7 @@ impl Node {
         };
         let index = self.reads.read_index(deadline).await;
         let index = index.ok_or("no quorum confirmed this node as leader")?;
-        self.notices.hurry(index);
+        self.peers.roster().notices.hurry(index);
         Ok((epoch.term, index))
     }
 
@@ -292,7 +290,7 @@ impl Node {
         };
         if attempt.is_ok() {
             // Who has written there may read there next.
-            self.notices.hurry(applied_index(&self.applied.state()));
+            self.peers.roster().notices.hurry(applied_index(&self.applied.state()));
         }
         peer::ForwardResponse { id: request.id, outcome: Some(forward::outcome_to_wire(attempt)) }
     }

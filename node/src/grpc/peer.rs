@@ -214,10 +214,10 @@ impl Peer for PeerCalls {
                     Some((request, (messages, Some(led))))
                 }
             });
-        let answers = node
-            .inbox
-            .append(requests)
-            .map(|answer| answer.map(convert::appended_to_wire).map_err(failed));
+        let applied = Arc::clone(&node.inbox.applied);
+        let answers = node.inbox.append(requests).map(move |answer| {
+            Ok(convert::appended_to_wire(answer.map_err(failed)?, applied.watches() > 0))
+        });
         Ok(Response::new(Box::pin(answers)))
     }
 
@@ -357,6 +357,15 @@ impl Peer for PeerCalls {
     ) -> Result<Response<peer::ReportResponse>, Status> {
         let node = self.check(request.metadata(), Asks::Other).await?;
         Ok(Response::new(node.reports_for_peer()))
+    }
+
+    async fn events(
+        &self,
+        request: Request<peer::EventsRequest>,
+    ) -> Result<Response<peer::EventsResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        node.applied.events.merge(request.into_inner().events);
+        Ok(Response::new(peer::EventsResponse { events: node.recent_events() }))
     }
 
     async fn space(

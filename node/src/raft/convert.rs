@@ -94,7 +94,10 @@ pub(crate) fn append_from_wire(
     })
 }
 
-pub(crate) fn appended_to_wire(result: StreamAppendResult<TypeConfig>) -> peer::AppendResponse {
+pub(crate) fn appended_to_wire(
+    result: StreamAppendResult<TypeConfig>,
+    has_watches: bool,
+) -> peer::AppendResponse {
     let outcome = match result {
         Ok(log_id) => peer::append_response::Outcome::Stored(peer::Stored {
             log_id: log_id.map(log_id_to_wire),
@@ -106,7 +109,7 @@ pub(crate) fn appended_to_wire(result: StreamAppendResult<TypeConfig>) -> peer::
             peer::append_response::Outcome::HigherVote(vote_to_wire(vote))
         }
     };
-    peer::AppendResponse { outcome: Some(outcome) }
+    peer::AppendResponse { outcome: Some(outcome), has_watches }
 }
 
 pub(crate) fn appended_from_wire(

@@ -140,12 +140,11 @@ mod tests {
             Peers::new(Roster::new(Default::default(), dir), Dialer { security, source: None });
         let (roster, applied) = (Arc::clone(peers.roster()), machine.applied());
         let pace = Pace::new(Default::default(), Default::default());
-        let (counters, notices) = Default::default();
+        let counters = Arc::default();
         let log = Log::new(log, start).unwrap();
         let stop_reason = crate::runtime::watch::channel(None).0;
         let committed = Arc::new(Committed::new(log.clone(), &applied, stop_reason));
-        let factory =
-            Factory { log: log.clone(), peers, counters, pace: Arc::clone(&pace), notices };
+        let factory = Factory { log: log.clone(), peers, counters, pace: Arc::clone(&pace) };
         let raft = Raft::new(2, Arc::default(), factory, log, machine).await.unwrap();
         (Inbox { raft, roster, pace, applied, lag: Arc::default(), committed }, store)
     }

@@ -2,9 +2,9 @@
 //!
 //! openraft tells them by an append without entries whenever nothing else is to be sent: 4 of the 9
 //! messages of a lone write. The next entry says the same and more, so such a notice waits for one,
-//! unless a read at a follower waits for the notice.
+//! unless a read at a follower waits for the notice, or the follower has watches.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
@@ -16,39 +16,60 @@ use crate::runtime::{self, watch};
 /// How long a notice waits at most. By so much a follower's state may be older than it need be.
 const WAIT_MAX: Duration = Duration::from_millis(5);
 
-/// What followers wait for; clones share it.
-#[derive(Clone)]
-pub(crate) struct Notices(Arc<watch::Sender<u64>>);
+/// What followers wait for.
+pub(crate) struct Notices(watch::Sender<Awaited>);
+
+#[derive(Default)]
+struct Awaited {
+    /// A follower waits until it knows that this index is committed.
+    index: u64,
+    /// The followers that wait for every commit.
+    watched: BTreeSet<u64>,
+}
 
 impl Default for Notices {
     fn default() -> Notices {
-        Notices(Arc::new(watch::channel(0).0))
+        Notices(watch::channel(Awaited::default()).0)
     }
 }
 
 impl Notices {
     /// Notes that a follower waits until it knows that this index is committed.
     pub(crate) fn hurry(&self, index: u64) {
-        self.0.send_if_modified(|awaited| std::mem::replace(awaited, index.max(*awaited)) < index);
+        self.0.send_if_modified(|awaited| {
+            let is_new = index > awaited.index;
+            awaited.index = awaited.index.max(index);
+            is_new
+        });
     }
 
-    /// The appends of a stream, without the notices that a later append makes superfluous.
+    /// Notes whether a follower has watches.
+    pub(crate) fn set_watched(&self, follower: u64, has_watches: bool) {
+        self.0.send_if_modified(|awaited| match has_watches {
+            true => awaited.watched.insert(follower),
+            false => awaited.watched.remove(&follower),
+        });
+    }
+
+    /// The appends to a follower, without the notices that a later append makes superfluous.
     pub(crate) fn merged<S>(
         &self,
+        follower: u64,
         appends: S,
     ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + use<S>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
     {
         let state = (appends.fuse(), self.0.subscribe(), 0);
-        stream::unfold(state, async |(mut appends, mut awaited, told)| {
+        stream::unfold(state, move |(mut appends, mut awaited, told)| async move {
+            let is_due = |it: &Awaited| it.index > told || it.watched.contains(&follower);
             let mut next = appends.next().await?;
             let deadline = runtime::now() + WAIT_MAX;
             while next.entries.is_empty() {
                 let later = runtime::select! {
                     later = runtime::until(deadline, appends.next()) => later.flatten(),
                     // Its sender is gone when the node stops.
-                    _ = awaited.wait_for(|index| *index > told) => None,
+                    _ = awaited.wait_for(is_due) => None,
                 };
                 match later {
                     Some(later) => next = later,
@@ -86,7 +107,7 @@ mod tests {
     async fn notice_waits_for_the_next_entry_unless_somebody_waits_for_it() {
         let notices = Notices::default();
         let (send, appends) = mpsc::unbounded_channel();
-        let mut merged = Box::pin(notices.merged(UnboundedReceiverStream::new(appends)));
+        let mut merged = Box::pin(notices.merged(2, UnboundedReceiverStream::new(appends)));
         let send = |append| send.send(append).expect("it is open");
         let mut next = async || {
             let next = merged.next().await.expect("it is open");
@@ -98,6 +119,7 @@ mod tests {
         send(append(1, Some(2)));
         assert_eq!(next().await, (1, 1), "the notice went with the entry");
 
+        notices.set_watched(3, true);
         let began = runtime::now();
         send(append(2, None));
         assert_eq!(next().await, (2, 0), "alone, after a while");
@@ -106,5 +128,14 @@ mod tests {
         notices.hurry(3);
         send(append(3, None));
         assert_eq!(next().now_or_never(), Some((3, 0)), "without a timer");
+
+        notices.set_watched(2, true);
+        send(append(4, None));
+        assert_eq!(next().now_or_never(), Some((4, 0)), "at once to a follower with watches");
+        notices.set_watched(2, false);
+        let began = runtime::now();
+        send(append(5, None));
+        assert_eq!(next().await, (5, 0));
+        assert!(began.elapsed() >= WAIT_MAX, "its watches have ended");
     }
 }

@@ -23,7 +23,6 @@ use super::heartbeats::Heartbeats;
 use super::image::Image;
 use super::log::Log;
 use super::network::{Peers, Way};
-use super::notices::Notices;
 use super::peer::SnapshotCounters;
 use super::replication::Replication;
 use super::transfers::Stage;
@@ -39,7 +38,6 @@ pub(crate) struct Factory {
     pub(crate) peers: Peers,
     pub(crate) counters: Arc<SnapshotCounters>,
     pub(crate) pace: Arc<Pace>,
-    pub(crate) notices: Notices,
 }
 
 /// What is sent to one node for one purpose.
@@ -109,7 +107,9 @@ impl Outbox {
         requests: impl Stream<Item = Append> + Send + Unpin + 'static,
     ) -> BoxStream<'_, Result<Answer, String>> {
         let mut requests = match self.appends {
-            Appending::Entries(_) => self.node.notices.merged(requests).boxed(),
+            Appending::Entries(_) => {
+                self.node.peers.roster().notices.merged(self.target, requests).boxed()
+            }
             Appending::Heartbeats(_) => requests.boxed(),
         };
         let Some(first) = requests.next().await else { return stream::empty().boxed() };

@@ -33,6 +33,7 @@ use super::candidacy::Candidacy;
 use super::distances::Distances;
 use super::followed::Followed;
 use super::machine::{Applied, snapshot_meta};
+use super::notices::Notices;
 use super::peer::Own;
 use super::types::Member;
 use crate::lives::Had;
@@ -70,6 +71,7 @@ pub(crate) struct Roster {
     renewed: watch::Sender<u64>,
     /// Who is known to follow this node, and since when.
     pub(crate) followed: Followed,
+    pub(crate) notices: Notices,
     pub(crate) distances: Distances,
     pub(crate) candidacy: Candidacy,
     pub(crate) forks: forks::Forks,
@@ -196,6 +198,7 @@ impl Roster {
             told: Mutex::default(),
             renewed: watch::channel(0).0,
             followed: Followed::default(),
+            notices: Notices::default(),
             distances: Distances::default(),
             candidacy: Candidacy::default(),
             forks: forks::Forks::default(),

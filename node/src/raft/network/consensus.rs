@@ -54,8 +54,9 @@ impl Way {
             // A machine that was switched off has closed nothing.
             () = self.replaced(line) => Err(Status::unavailable("it has restarted")),
         };
-        if let Err(status) = &answer {
-            self.ended(line, status).await;
+        match &answer {
+            Ok(answer) => self.roster.notices.set_watched(self.to, answer.has_watches),
+            Err(status) => self.ended(line, status).await,
         }
         let answer = answer.map_err(|status| cause(&status));
         Some(answer.and_then(|it| convert::appended_from_wire(it).map_err(|why| why.to_string())))
