@@ -2,8 +2,8 @@
 
 use crate::codes::Code;
 
-/// The whole text; its sections are called by the codes.
-const RUNBOOK: &str = include_str!("../../docs/runbook.md");
+/// A link to `docs/runbook.md`, whose sections are named after the codes.
+const RUNBOOK: &str = include_str!("runbook.txt");
 
 /// The section of a code, heading included; none if it has none, which a test rules out.
 pub(crate) fn section(code: Code) -> Option<&'static str> {
