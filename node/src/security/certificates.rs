@@ -32,14 +32,21 @@ pub(crate) fn new_key() -> Vec<u8> {
 
 /// The certificate of a node that has no CA yet. Other nodes look only at its key.
 pub(super) fn self_signed(key: &[u8]) -> io::Result<CertifiedKey> {
-    let certificate = node_params(0, &BTreeSet::new()).self_signed(&parse(key)?).map_err(io::Error::other)?;
+    let certificate =
+        node_params(0, &BTreeSet::new()).self_signed(&parse(key)?).map_err(io::Error::other)?;
     certified(key, vec![certificate.into()])
 }
 
 /// The certificate of a node, followed by that of the CA, which a joining node compares with its line.
-pub(crate) fn signed(key: &[u8], node_id: u64, hosts: &BTreeSet<String>, authority: &Authority) -> io::Result<CertifiedKey> {
+pub(crate) fn signed(
+    key: &[u8],
+    node_id: u64,
+    hosts: &BTreeSet<String>,
+    authority: &Authority,
+) -> io::Result<CertifiedKey> {
     let issuer = Issuer::new(authority_params(), parse(&authority.key)?);
-    let own = node_params(node_id, hosts).signed_by(&parse(key)?, &issuer).map_err(io::Error::other)?;
+    let own =
+        node_params(node_id, hosts).signed_by(&parse(key)?, &issuer).map_err(io::Error::other)?;
     let ca = tls::certificate(&authority.certificate)?;
     verify(own.der(), &ca).map_err(io::Error::other)?;
     certified(key, vec![own.into(), ca])
