@@ -3,14 +3,15 @@
 //! A node is known by pid, start time and boot, as the kernel tells them, so that the pid of a node
 //! that is long gone is never mistaken for it. Invariants:
 //! - no signal is sent by pid number: the process is held by a pidfd first, then its start time is
-//!   compared, then the signal goes through the pidfd (pidfd_open(2));
+//!   compared, then the signal goes through the pidfd (pidfd_open(2)). Linux before 5.3, as in RHEL 8, has no
+//!   pidfd; only there does the signal go to the number, right after the comparison;
 //! - a zombie counts as stopped: it waits only for a parent that may never look (containers).
 
 use std::fs;
 use std::io;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
 /// How often a process that is to end is looked at.
@@ -72,7 +73,8 @@ impl ProcessId {
     pub(crate) fn signal(&self, signal: Signal) -> io::Result<bool> {
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };
         let held = match pidfd_open(pid, PidfdFlags::empty()) {
-            Ok(held) => held,
+            Ok(held) => Some(held),
+            Err(rustix::io::Errno::NOSYS) => None,
             Err(rustix::io::Errno::SRCH) => return Ok(false),
             Err(error) => return Err(error.into()),
         };
@@ -80,7 +82,8 @@ impl ProcessId {
         if self.state() == ProcessState::Stopped {
             return Ok(false);
         }
-        match pidfd_send_signal(&held, signal) {
+        match held.map_or_else(|| kill_process(pid, signal), |held| pidfd_send_signal(held, signal))
+        {
             Ok(()) => Ok(true),
             Err(rustix::io::Errno::SRCH) => Ok(false),
             Err(error) => Err(error.into()),
