@@ -50,7 +50,7 @@ impl Scratch {
         };
         // The ports of the page may be taken.
         let command = command.replace("cluster up ", "cluster up --base-port 0 ");
-        let command = match command.contains(FIRST_NODE) {
+        let command = match command.starts_with("curl ") {
             true => command.replace(FIRST_NODE, &self.address()?),
             false => command,
         };
