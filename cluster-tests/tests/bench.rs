@@ -12,6 +12,8 @@ use holdfast_cluster_tests::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::metrics::Exposition;
+
 /// Figures that are above zero once calls were made.
 const USED: [&str; 3] = ["ops", "node_cpu_us_per_op", "client_cpu_us_per_op"];
 
@@ -132,6 +134,35 @@ async fn an_interrupted_run_prints_its_figures_so_far() -> anyhow::Result<()> {
     ensure!(number(&json["runs"][0]["elapsed_ms"])? < 600_000.0, "{json}");
     ensure!(nothing_is_left(home.path())?, "it leaves files behind");
     Ok(())
+}
+
+/// Each connection has one session, however many clients share it.
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_share_the_given_number_of_connections() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let sessions =
+        async || Exposition::of(&cluster, 0).await?.value("holdfast_sessions").context("sessions");
+    let before = sessions().await?;
+    let home = tempfile::tempdir()?;
+    let child = tokio::process::Command::new(holdfast()?)
+        .args(["bench", "state", "--endpoints", &cluster.endpoint(0), "-o", "json"])
+        .args(["--clients", "5", "--connections", "2", "--rate", "50", "--duration", "600s"])
+        .args(["--warm-up", "0ms"])
+        .env("XDG_STATE_HOME", home.path())
+        .env("XDG_DATA_HOME", home.path())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    // Calls start when all clients have their sessions.
+    let state = cluster.client_with(|config| config.namespace = "_bench".to_owned()).state();
+    cluster.wait("the first calls", || has_written(&state, 2)).await?;
+    let opened = sessions().await? - before;
+    ensure!(opened == 2.0, "{opened} sessions");
+    let pid = child.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("its pid")?;
+    kill_process(pid, Signal::INT)?;
+    let json: Value = serde_json::from_slice(&child.wait_with_output().await?.stdout)?;
+    ensure!(json["connections"] == 2 && json["runs"][0]["clients"] == 5, "{json}");
+    cluster.finish().await
 }
 
 /// Whether a run with its files there has made more calls than it takes to be ready.

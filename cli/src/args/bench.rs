@@ -21,6 +21,10 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_delimiter = ',', value_name = "N,…", default_value = "1,16,64,256")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) clients: Vec<u32>,
+    /// Number of connections that the clients share, each with one session. Default is one for each client
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(crate) connections: Option<u32>,
     /// Duration of each measurement
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub(crate) duration: Duration,

@@ -30,6 +30,7 @@ pub(super) struct Report {
     nodes: usize,
     value_bytes: u32,
     rate: Option<u32>,
+    connections: Option<u32>,
     duration: Duration,
     warm_up: Duration,
     /// Whether it was ended early.
@@ -108,6 +109,7 @@ impl Report {
             nodes,
             value_bytes: args.value_bytes,
             rate: args.rate,
+            connections: args.connections,
             duration: args.duration,
             warm_up: args.warm_up,
             interrupted: false,
@@ -121,6 +123,11 @@ impl Report {
             1 => "1 node".to_owned(),
             nodes => format!("{nodes} nodes"),
         };
+        let shared = match self.connections {
+            None => String::new(),
+            Some(1) => ", 1 connection".to_owned(),
+            Some(connections) => format!(", up to {connections} connections"),
+        };
         let head = match (self.workload, self.rate) {
             (Workload::Failover, _) => {
                 format!(
@@ -128,7 +135,7 @@ impl Report {
                 )
             }
             (workload, rate) => format!(
-                "{} on {nodes}, values of {} bytes, {}, {} each",
+                "{} on {nodes}, values of {} bytes, {}{shared}, {} each",
                 workload.name(),
                 self.value_bytes,
                 match rate {
@@ -196,6 +203,7 @@ impl Report {
             "value_bytes": self.value_bytes,
             "loop": if self.rate.is_some() { "open" } else { "closed" },
             "rate": self.rate,
+            "connections": self.connections,
             "duration_ms": millis(self.duration),
             "warm_up_ms": millis(self.warm_up),
             "interrupted": self.interrupted,
@@ -262,6 +270,7 @@ mod tests {
             nodes: 3,
             value_bytes: 200,
             rate: None,
+            connections: None,
             duration: Duration::from_secs(2),
             warm_up: Duration::from_secs(1),
             interrupted: false,
@@ -283,6 +292,8 @@ mod tests {
         );
         report.interrupted = true;
         assert!(report.text().contains("Interrupted: these are the figures so far."));
+        report.connections = Some(4);
+        assert!(report.text().contains("closed loop, up to 4 connections, 2.0 s each\n"));
     }
 
     #[test]

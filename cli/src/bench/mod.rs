@@ -5,7 +5,8 @@
 //! came out, as text, JSON and CSV.
 //!
 //! # The model
-//! Clients are independent: each has connections and a session of its own. In a *closed loop* each
+//! Clients are independent: each has connections and a session of its own, unless `--connections`
+//! makes them share some, as the tasks of one program do. In a *closed loop* each client
 //! makes its next call when the one before is answered; that measures what a cluster can do, but
 //! hides how long others would have had to wait meanwhile (coordinated omission). In an *open loop*
 //! (`--rate`) calls are due at fixed times, and each is measured from when it was due, however late

@@ -50,16 +50,13 @@ struct Value {
     seed: u64,
 }
 
-/// So many clients, each connected and with a session of its own.
+/// So many clients, each connected and with a session. They take the connections in turn.
 pub(super) async fn callers(args: &BenchArgs, target: &Target, count: u32) -> Outcome<Vec<Caller>> {
+    let connections = args.connections.map_or(count, |wanted| wanted.min(count));
+    let clients: Vec<Client> = (0..connections).map(|index| client(target, index)).collect();
     let mut making = JoinSet::new();
-    for index in 0..count {
-        let (workload, bytes) = (args.workload, args.value_bytes);
-        // Spread over the nodes, as the masters of a site are; each soon finds the leader.
-        let mut endpoints = target.endpoints.clone();
-        let shift = usize::try_from(index).unwrap_or(0) % endpoints.len().max(1);
-        endpoints.rotate_left(shift);
-        making.spawn(async move { caller(workload, endpoints, index, bytes).await });
+    for (index, client) in (0..count).zip(clients.iter().cycle()) {
+        making.spawn(caller(args.workload, client.clone(), index, args.value_bytes));
     }
     let mut callers = Vec::new();
     while let Some(made) = making.join_next().await {
@@ -69,17 +66,24 @@ pub(super) async fn callers(args: &BenchArgs, target: &Target, count: u32) -> Ou
     Ok(callers)
 }
 
-async fn caller(
-    workload: Workload,
-    endpoints: Vec<String>,
-    index: u32,
-    value_bytes: u32,
-) -> Result<Caller, Failed> {
-    let client = crate::credential::client(ClientConfig {
+fn client(target: &Target, index: u32) -> Client {
+    // Spread over the nodes, as the masters of a site are; each soon finds the leader.
+    let mut endpoints = target.endpoints.clone();
+    let shift = usize::try_from(index).unwrap_or(0) % endpoints.len().max(1);
+    endpoints.rotate_left(shift);
+    crate::credential::client(ClientConfig {
         namespace: NAMESPACE.to_owned(),
         call_timeout: CALL_MAX,
         ..ClientConfig::new(endpoints)
-    });
+    })
+}
+
+async fn caller(
+    workload: Workload,
+    client: Client,
+    index: u32,
+    value_bytes: u32,
+) -> Result<Caller, Failed> {
     let name = format!("client-{index}");
     let kind = match workload {
         Workload::State | Workload::Mixed | Workload::Failover => {
@@ -225,6 +229,7 @@ impl Failed {
 /// Ends the clients' sessions and leases, and deletes what they wrote unless the cluster goes away.
 /// What cannot be deleted is left: a run that ended is not spoilt by that.
 pub(super) async fn clean_up(callers: Vec<Caller>, is_scratch: bool) {
+    let clients: Vec<Client> = callers.iter().map(|caller| caller.client.clone()).collect();
     let mut cleaning = JoinSet::new();
     for caller in callers {
         cleaning.spawn(async move {
@@ -250,10 +255,12 @@ pub(super) async fn clean_up(callers: Vec<Caller>, is_scratch: bool) {
                     let _lapses = holder.close().await;
                 }
             }
-            connect::close(&caller.client).await;
         });
     }
     let _left = tokio::time::timeout(CLEAN_WITHIN, cleaning.join_all()).await;
+    // Callers may share a session, so it ends only after all their writes.
+    let closing = clients.into_iter().map(|client| async move { connect::close(&client).await });
+    closing.collect::<JoinSet<()>>().join_all().await;
 }
 
 fn key(number: u64) -> String {
