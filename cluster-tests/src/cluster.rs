@@ -53,6 +53,8 @@ pub struct Options {
     /// The nodes have [`slow_elections`], for tests that kill, pause or isolate a leader, or
     /// restart a majority. Such a test must expect an election at any time. Otherwise see [`without_elections`].
     pub elections: bool,
+    /// The nodes have the timers of production at every scale: for benchmarks.
+    pub default_timers: bool,
 }
 
 impl Options {
@@ -511,6 +513,7 @@ impl Cluster {
             ports::reserve(3)?.try_into().expect("three were asked for");
         let log = dir.join(format!("n{id}.log"));
         let timers = if self.options.elections { slow_elections() } else { without_elections() };
+        let timers = if self.options.default_timers { Vec::new() } else { timers };
         let env = [timers, self.options.env.clone()].concat();
         let mut process = NodeProcess::new(Vec::new(), env, &log)?;
         if let Some(program) = &self.options.program {

@@ -1,27 +1,54 @@
 //! Three etcd processes on this machine, and as much of a client as is measured.
-//!
-//! The messages are those of etcd's `rpc.proto` and `kv.proto`, without the fields that are not used.
 
+mod messages;
+
+use std::collections::VecDeque;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
+use futures::{StreamExt as _, stream};
 use holdfast_cluster_tests::ports::{self, Port};
 use tempfile::TempDir;
+use tonic::Streaming;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+use messages::{
+    Compare, Event, LeaseGrantRequest, LeaseGrantResponse, LockRequest, LockResponse, Nothing, Op,
+    PutRequest, RangeRequest, RangeResponse, StatusResponse, TxnRequest, TxnResponse,
+    UnlockRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+
 const READY_WITHIN: Duration = Duration::from_secs(30);
+/// How long a put waits for one node before it tries the next. etcd's own client never sends a write again,
+/// so the program has to; this is the default `attempt_timeout` of Holdfast's client.
+const ATTEMPT_MAX: Duration = Duration::from_secs(1);
+/// Pause after a refused attempt.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// Long enough that the lease of a lock needs no renewal.
+const LEASE_SECONDS: i64 = 3_600;
 const EQUAL: i32 = 0;
 const CREATE_REVISION: i32 = 1;
 const MOD_REVISION: i32 = 2;
 
+/// The name and version of the installed etcd.
+pub(crate) fn version() -> anyhow::Result<String> {
+    let said = Command::new("etcd").arg("--version").output();
+    let said = said.context("there is no etcd; Debian has it in the package etcd-server")?;
+    let said = String::from_utf8_lossy(&said.stdout).into_owned();
+    let version = said.lines().next().and_then(|line| line.rsplit(' ').next());
+    Ok(format!("etcd {}", version.context("etcd does not say its version")?))
+}
+
 /// A cluster; it ends with this.
 pub(crate) struct Etcd {
-    version: String,
     nodes: Vec<(Child, Port)>,
+    endpoints: Vec<Endpoint>,
+    /// Asks the nodes for their status.
+    asker: Client,
     _peers: Vec<Port>,
     _dir: TempDir,
 }
@@ -37,20 +64,17 @@ impl Drop for Etcd {
 }
 
 impl Etcd {
-    pub(crate) async fn start() -> anyhow::Result<Etcd> {
-        let said = Command::new("etcd").arg("--version").output();
-        let said = said.context("there is no etcd; Debian has it in the package etcd-server")?;
-        let said = String::from_utf8_lossy(&said.stdout).into_owned();
-        let version = said.lines().next().and_then(|line| line.rsplit(' ').next());
-        let version = format!("etcd {}", version.context("etcd does not say its version")?);
+    pub(crate) async fn start(size: usize) -> anyhow::Result<Etcd> {
         let dir = tempfile::Builder::new().prefix("beside-etcd-").tempdir()?;
-        let (clients, peers) = (ports::reserve(3)?, ports::reserve(3)?);
+        let (clients, peers) = (ports::reserve(size)?, ports::reserve(size)?);
         let url = |port: &Port| format!("http://{}", port.address());
         let members: Vec<String> = peers
             .iter()
             .enumerate()
             .map(|(index, port)| format!("n{index}={}", url(port)))
             .collect();
+        let endpoints = clients.iter().map(|port| Endpoint::from_shared(url(port)));
+        let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
         let mut nodes = Vec::new();
         for (index, (client, peer)) in clients.into_iter().zip(&peers).enumerate() {
             let mut command = Command::new("etcd");
@@ -64,45 +88,133 @@ impl Etcd {
             command.args(["--log-level", "error"]).stdout(Stdio::null()).stderr(Stdio::null());
             nodes.push((command.spawn()?, client));
         }
-        let etcd = Etcd { version, nodes, _peers: peers, _dir: dir };
-        let give_up = Instant::now() + READY_WITHIN;
-        while etcd.client().await.is_err() {
-            ensure!(Instant::now() < give_up, "etcd has no leader");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let asker = Client::new(&endpoints, 0);
+        let etcd = Etcd { nodes, endpoints, asker, _peers: peers, _dir: dir };
+        etcd.client(etcd.leader().await?).put("started".into(), Vec::new()).await?;
         Ok(etcd)
-    }
-
-    pub(crate) fn version(&self) -> &str {
-        &self.version
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(|(node, _)| node.id()).collect()
     }
 
-    /// A connection to the leader.
-    pub(crate) async fn client(&self) -> anyhow::Result<Client> {
-        for (_, port) in &self.nodes {
-            let endpoint = Endpoint::from_shared(format!("http://{}", port.address()))?;
-            let mut client = Client(Grpc::new(endpoint.tcp_nodelay(true).connect().await?));
-            let status: StatusResponse =
-                client.unary("/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
-            if status.header.is_some_and(|header| header.member_id == status.leader) {
-                return Ok(client);
+    /// A client that uses this node.
+    pub(crate) fn client(&self, node: usize) -> Client {
+        Client::new(&self.endpoints, node)
+    }
+
+    /// Waits until all nodes name the same leader.
+    pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
+        let give_up = Instant::now() + READY_WITHIN;
+        loop {
+            let found = self.leader_now().await;
+            if found.is_ok() || Instant::now() > give_up {
+                return found;
             }
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        bail!("etcd has no leader")
+    }
+
+    pub(crate) async fn leads(&self, node: usize) -> anyhow::Result<bool> {
+        Ok(self.status(node).await?.leads())
+    }
+
+    async fn leader_now(&self) -> anyhow::Result<usize> {
+        let asked = (0..self.nodes.len()).map(|node| self.status(node));
+        let all = futures::future::try_join_all(asked).await?;
+        ensure!(all.iter().all(|status| status.leader == all[0].leader), "etcd's nodes disagree");
+        all.iter().position(StatusResponse::leads).context("etcd has no leader")
+    }
+
+    async fn status(&self, node: usize) -> anyhow::Result<StatusResponse> {
+        let mut client = Client { node, ..self.asker.clone() };
+        client.unary("/etcdserverpb.Maintenance/Status", Nothing {}).await
     }
 }
 
-/// One connection.
-pub(crate) struct Client(Grpc<Channel>);
+/// A client that uses one node, and connects with its first call. Clones share its connections.
+#[derive(Clone)]
+pub(crate) struct Client {
+    channels: Vec<Grpc<Channel>>,
+    node: usize,
+}
+
+/// A watch on a stream of its own.
+pub(crate) struct Watch {
+    responses: Streaming<WatchResponse>,
+    received: VecDeque<Event>,
+}
+
+/// A lock that is held.
+pub(crate) struct Held {
+    client: Client,
+    key: Vec<u8>,
+}
 
 impl Client {
+    fn new(endpoints: &[Endpoint], node: usize) -> Client {
+        let connect = |to: &Endpoint| Grpc::new(to.clone().tcp_nodelay(true).connect_lazy());
+        Client { channels: endpoints.iter().map(connect).collect(), node }
+    }
+
     pub(crate) async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> anyhow::Result<()> {
         let _: Nothing = self.unary("/etcdserverpb.KV/Put", PutRequest { key, value }).await?;
         Ok(())
+    }
+
+    /// Tries the nodes in turn until one acknowledges the put.
+    pub(crate) async fn put_at_any_node(
+        &mut self,
+        key: Vec<u8>,
+        value: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let give_up = Instant::now() + READY_WITHIN;
+        loop {
+            match tokio::time::timeout(ATTEMPT_MAX, self.put(key.clone(), value.clone())).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(error)) if Instant::now() > give_up => return Err(error),
+                Ok(Err(_)) => tokio::time::sleep(RETRY_AFTER).await,
+                Err(_) => ensure!(Instant::now() < give_up, "no node of etcd answers"),
+            }
+            self.node = (self.node + 1) % self.channels.len();
+        }
+    }
+
+    /// Reads a key, linearizably.
+    pub(crate) async fn exists(&mut self, key: Vec<u8>) -> anyhow::Result<bool> {
+        let found: RangeResponse =
+            self.unary("/etcdserverpb.KV/Range", RangeRequest { key }).await?;
+        Ok(!found.kvs.is_empty())
+    }
+
+    /// Watches the keys with this prefix from now on.
+    pub(crate) async fn watch(&mut self, prefix: &str) -> anyhow::Result<Watch> {
+        // No text contains this byte.
+        let range_end = [prefix.as_bytes(), &[0xff]].concat();
+        let create = Some(WatchCreateRequest { key: prefix.into(), range_end });
+        let requests = stream::iter([WatchRequest { create }]).chain(stream::pending());
+        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+        let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
+        let channel = &mut self.channels[self.node];
+        channel.ready().await?;
+        let opened = channel.streaming(tonic::Request::new(requests), path, codec).await?;
+        let mut responses = opened.into_inner();
+        let first = responses.message().await?;
+        ensure!(
+            first.is_some_and(|first| first.created && !first.canceled),
+            "etcd refused a watch"
+        );
+        Ok(Watch { responses, received: VecDeque::new() })
+    }
+
+    /// Opens a lease, and waits for a lock in etcd's lock service.
+    pub(crate) async fn lock(&mut self, name: Vec<u8>) -> anyhow::Result<Held> {
+        let request = LeaseGrantRequest { ttl: LEASE_SECONDS };
+        let lease: LeaseGrantResponse =
+            self.unary("/etcdserverpb.Lease/LeaseGrant", request).await?;
+        let request = LockRequest { name, lease: lease.id };
+        let LockResponse { key } = self.unary("/v3lockpb.Lock/Lock", request).await?;
+        Ok(Held { client: self.clone(), key })
     }
 
     /// Writes a value unless there is one, and reads that.
@@ -171,106 +283,32 @@ impl Client {
         M: prost::Message + Default + 'static,
         A: prost::Message + Default + 'static,
     {
-        self.0.ready().await?;
+        let channel = &mut self.channels[self.node];
+        channel.ready().await?;
         let codec = ProstCodec::<M, A>::default();
         let path = PathAndQuery::from_static(path);
-        let answer = self.0.unary(tonic::Request::new(message), path, codec).await;
+        let answer = channel.unary(tonic::Request::new(message), path, codec).await;
         Ok(answer?.into_inner())
     }
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct Nothing {}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct StatusRequest {}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Header {
-    #[prost(uint64, tag = "2")]
-    member_id: u64,
+impl Watch {
+    /// The next value that is written.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Vec<u8>> {
+        loop {
+            if let Some(event) = self.received.pop_front() {
+                return Ok(event.kv.context("etcd sent an event without a key")?.value);
+            }
+            let response = self.responses.message().await?.filter(|response| !response.canceled);
+            self.received.extend(response.context("etcd ended a watch")?.events);
+        }
+    }
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct StatusResponse {
-    #[prost(message, optional, tag = "1")]
-    header: Option<Header>,
-    #[prost(uint64, tag = "4")]
-    leader: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct PutRequest {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct RangeRequest {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct KeyValue {
-    #[prost(int64, tag = "3")]
-    mod_revision: i64,
-    #[prost(bytes = "vec", tag = "5")]
-    value: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct RangeResponse {
-    #[prost(message, repeated, tag = "2")]
-    kvs: Vec<KeyValue>,
-}
-
-/// The last two are one `oneof`.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Compare {
-    #[prost(int32, tag = "1")]
-    result: i32,
-    #[prost(int32, tag = "2")]
-    target: i32,
-    #[prost(bytes = "vec", tag = "3")]
-    key: Vec<u8>,
-    #[prost(int64, optional, tag = "5")]
-    create_revision: Option<i64>,
-    #[prost(int64, optional, tag = "6")]
-    mod_revision: Option<i64>,
-}
-
-/// One of the two.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Op {
-    #[prost(message, optional, tag = "1")]
-    range: Option<RangeRequest>,
-    #[prost(message, optional, tag = "2")]
-    put: Option<PutRequest>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct TxnRequest {
-    #[prost(message, repeated, tag = "1")]
-    compare: Vec<Compare>,
-    #[prost(message, repeated, tag = "2")]
-    success: Vec<Op>,
-    #[prost(message, repeated, tag = "3")]
-    failure: Vec<Op>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct OpResponse {
-    #[prost(message, optional, tag = "1")]
-    range: Option<RangeResponse>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct TxnResponse {
-    #[prost(bool, tag = "2")]
-    succeeded: bool,
-    #[prost(message, repeated, tag = "3")]
-    responses: Vec<OpResponse>,
+impl Held {
+    pub(crate) async fn release(mut self) -> anyhow::Result<()> {
+        let request = UnlockRequest { key: self.key };
+        let _: Nothing = self.client.unary("/v3lockpb.Lock/Unlock", request).await?;
+        Ok(())
+    }
 }

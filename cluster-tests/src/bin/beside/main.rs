@@ -1,230 +1,189 @@
-//! Measures three Holdfast nodes beside three nodes of etcd, of another release or with TLS, taking turns, and
-//! prints a table in Markdown.
+//! Measures three Holdfast nodes beside three nodes of etcd, of another release or with TLS, and prints a table
+//! in Markdown. `scripts/bench --help` has the usage, and docs/benchmarks.md the method.
 //!
-//! `holdfast-beside etcd|tls|PROGRAM [SECONDS] [ROUNDS]`: each workload and number of clients is measured so often, for
-//! so many seconds on each of the two. The median of each is printed, and of the ratios within a round: whatever
-//! else a machine does slows both. Clients have a connection each, and those of etcd use its leader.
+//! Each row gets two new clusters with default settings. They take turns in every round, and the same code
+//! measures both (`system`). The table has the median of each figure, and the median of the ratios within a
+//! round, because other work on the machine slows both.
 
+mod delays;
 mod etcd;
+mod figure;
+mod idle;
+mod rates;
+mod system;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::Context as _;
-use holdfast_client::State;
-use holdfast_cluster_tests::{Cluster, Options, cpu_time};
-use tokio::task::JoinSet;
+use anyhow::{Context as _, bail, ensure};
+use holdfast_cluster_tests::Options;
 
-use etcd::Etcd;
+use figure::{Figure, median};
+use rates::Workload;
+use system::System;
 
-const VALUE_BYTES: usize = 200;
-/// Keys of one client, used in turn.
-const KEYS: u64 = 10;
-/// What a client does before it is measured.
-const WARM_UP: Duration = Duration::from_millis(500);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Workload {
-    /// Each client writes its own keys.
-    Put,
-    /// Each write has a new key.
-    PutNew,
-    /// All clients ask for the creation of the same keys, one after the other.
-    CreateOnce,
-    /// All clients add to one number.
-    Add,
-}
-
-const MEASURED: [(Workload, &str, &[u64]); 4] = [
-    (Workload::Put, "put", &[1, 16, 64, 256]),
-    (Workload::PutNew, "put of new keys", &[64]),
-    (Workload::CreateOnce, "create once", &[64]),
-    (Workload::Add, "add to one number", &[64]),
-];
-
-/// What is measured.
-enum System {
-    Holdfast(Box<Cluster>),
-    Etcd(Etcd),
-}
-
-enum Caller {
-    Holdfast { state: State, object: i64 },
-    Etcd(etcd::Client),
-}
-
-/// What one system did in one round.
+/// What a row measures.
 #[derive(Debug, Clone, Copy)]
-struct Figures {
-    per_second: f64,
-    cpu_us: f64,
+enum Kind {
+    /// The delay of the last of so many writes at a watcher.
+    Watch(u64),
+    Lock,
+    Idle,
+    Frozen,
+    /// The put rate of so many clients with watches on other keys.
+    Watches(u64),
+    /// The rate of so many clients.
+    Rate(Workload, u64),
 }
 
-impl System {
-    fn pids(&self) -> Vec<u32> {
-        match self {
-            System::Holdfast(cluster) => (0..3).filter_map(|index| cluster.pid(index)).collect(),
-            System::Etcd(etcd) => etcd.pids(),
-        }
-    }
+/// The name for `--rows`, the title in the table, and the measurement.
+type Row = (&'static str, &'static str, Kind);
 
-    async fn caller(&self) -> anyhow::Result<Caller> {
-        match self {
-            System::Holdfast(cluster) => {
-                let state = cluster.client().state();
-                let object = state.get_object_id("beside", "bench").await?;
-                Ok(Caller::Holdfast { state, object })
-            }
-            System::Etcd(etcd) => Ok(Caller::Etcd(etcd.client().await?)),
-        }
-    }
-}
+const ROWS: [Row; 19] = [
+    ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
+    ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
+    ("lock", "lock hand-over", Kind::Lock),
+    ("watches", "put with 1,000 other watches", Kind::Watches(1)),
+    ("watches", "put with 1,000 other watches", Kind::Watches(16)),
+    ("idle", "three idle nodes", Kind::Idle),
+    ("frozen", "leader frozen", Kind::Frozen),
+    ("put", "put", Kind::Rate(Workload::Put, 1)),
+    ("put", "put", Kind::Rate(Workload::Put, 16)),
+    ("put", "put", Kind::Rate(Workload::Put, 64)),
+    ("put", "put", Kind::Rate(Workload::Put, 256)),
+    ("put-new", "put of new keys", Kind::Rate(Workload::PutNew, 1)),
+    ("put-new", "put of new keys", Kind::Rate(Workload::PutNew, 16)),
+    ("put-new", "put of new keys", Kind::Rate(Workload::PutNew, 64)),
+    ("put-new", "put of new keys", Kind::Rate(Workload::PutNew, 256)),
+    ("get", "get", Kind::Rate(Workload::Get, 1)),
+    ("get", "get", Kind::Rate(Workload::Get, 64)),
+    ("create", "create once", Kind::Rate(Workload::CreateOnce, 64)),
+    ("add", "add to one number", Kind::Rate(Workload::Add, 64)),
+];
+/// The default beside another Holdfast cluster: every release has these operations.
+const ROWS_OF_RELEASES: &str = "put,put-new,get";
 
-impl Caller {
-    async fn call(&mut self, workload: Workload, client: u64, call: u64) -> anyhow::Result<()> {
-        let key = match workload {
-            Workload::Put => format!("{client}/{}", call % KEYS),
-            Workload::PutNew => format!("{client}/{call}"),
-            Workload::CreateOnce => format!("once {call}"),
-            Workload::Add => "number".to_owned(),
-        };
-        let mut value = format!("{client:08x}{call:016x}").into_bytes();
-        value.resize(VALUE_BYTES, b'.');
-        match (self, workload) {
-            (Caller::Holdfast { state, object }, Workload::Put | Workload::PutNew) => {
-                state.set(*object, &key, value).await?;
-            }
-            (Caller::Holdfast { state, object }, Workload::CreateOnce) => {
-                state.create(*object, &key, value).await?;
-            }
-            (Caller::Holdfast { state, object }, Workload::Add) => {
-                state.add(*object, &key, 1).await?;
-            }
-            (Caller::Etcd(client), Workload::Put | Workload::PutNew) => {
-                client.put(key.into(), value).await?
-            }
-            (Caller::Etcd(client), Workload::CreateOnce) => {
-                client.create(key.into(), value).await?
-            }
-            (Caller::Etcd(client), Workload::Add) => {
-                client.update(key.into(), |old| plus_one(old).to_string().into()).await?;
-            }
-        }
-        Ok(())
-    }
-}
-
-fn plus_one(old: Option<&[u8]>) -> u64 {
-    let text = old.map(String::from_utf8_lossy);
-    text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) + 1
+/// The command line.
+struct Plan {
+    /// `etcd`, `tls`, or the path of a program.
+    other: String,
+    /// How long one system is measured in one round.
+    duration: Duration,
+    rounds: u64,
+    rows: Vec<Row>,
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let mut args = std::env::args().skip(1);
-    let other = args.next().context("etcd, tls, or the program of another release")?;
-    let mut number = |default: u64| args.next().map_or(Ok(default), |text| text.parse::<u64>());
-    let seconds = Duration::from_secs(number(3).context("SECONDS")?);
-    let rounds = number(5).context("ROUNDS")?;
-    anyhow::ensure!(rounds > 0, "ROUNDS: at least 1");
-    let (version, other, measured) = if other == "etcd" {
-        let etcd = Etcd::start().await?;
-        (etcd.version().to_owned(), System::Etcd(etcd), &MEASURED[..])
-    } else {
-        let secured = other == "tls";
-        let options =
-            Options { secured, program: (!secured).then(|| other.into()), ..Options::default() };
-        let cluster = Box::new(Cluster::start(3, options).await?);
-        // Every release has puts.
-        (
-            if secured { "with TLS" } else { "other release" }.to_owned(),
-            System::Holdfast(cluster),
-            &MEASURED[..2],
-        )
+    let plan = Plan::parse(std::env::args().skip(1))?;
+    let other = match plan.other.as_str() {
+        "etcd" => etcd::version()?,
+        "tls" => "with TLS".to_owned(),
+        _ => "other release".to_owned(),
     };
-    let systems = [System::Holdfast(Box::new(Cluster::start_three().await?)), other];
-    println!("| operation | clients | Holdfast | {version} | ratio | Holdfast CPU | its CPU |");
-    println!("|---|---|---|---|---|---|---|");
-    // Keys of one measurement are new to the next.
-    let mut first = 0;
-    for &(workload, name, clients) in measured {
-        for clients in clients {
-            let mut found = [Vec::new(), Vec::new()];
-            for round in 0..rounds {
-                for turn in 0..2 {
-                    let which = usize::from((round + turn) % 2 == 1);
-                    let figures = measure(&systems[which], workload, *clients, first, seconds);
-                    found[which].push(figures.await?);
-                }
-                first += 1 << 32;
+    println!("| row | figure | Holdfast | {other} | ratio |");
+    println!("|---|---|---|---|---|");
+    for &(_, title, kind) in &plan.rows {
+        let title = match kind {
+            Kind::Watches(1) | Kind::Rate(_, 1) => format!("{title}, 1 client"),
+            Kind::Watches(clients) | Kind::Rate(_, clients) => {
+                format!("{title}, {clients} clients")
             }
-            let ratios = found[0]
-                .iter()
-                .zip(&found[1])
-                .map(|(ours, theirs)| ours.per_second / theirs.per_second);
-            let of =
-                |which: usize, figure: fn(&Figures) -> f64| median(found[which].iter().map(figure));
-            println!(
-                "| {name} | {clients} | {:.0}/s | {:.0}/s | {:.2} | {:.0} µs | {:.0} µs |",
-                of(0, |f| f.per_second),
-                of(1, |f| f.per_second),
-                median(ratios),
-                of(0, |f| f.cpu_us),
-                of(1, |f| f.cpu_us),
-            );
-        }
-    }
-    for system in &systems {
-        if let System::Holdfast(cluster) = system {
-            cluster.finish().await?;
-        }
+            Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
+        };
+        eprintln!("bench: {title}");
+        let [ours, theirs] = compare(&plan, kind).await.with_context(|| title.clone())?;
+        print(&title, &ours, &theirs);
     }
     Ok(())
 }
 
-/// Has so many clients call one after the other, and counts what is answered in that time.
-async fn measure(
-    system: &System,
-    workload: Workload,
-    clients: u64,
-    first: u64,
-    duration: Duration,
-) -> anyhow::Result<Figures> {
-    let (answered, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-    let mut calling = JoinSet::new();
-    for client in 0..clients {
-        let mut caller = system.caller().await?;
-        let (answered, is_over) = (Arc::clone(&answered), Arc::clone(&is_over));
-        calling.spawn(async move {
-            for call in first.. {
-                if is_over.load(Ordering::Relaxed) {
-                    break;
-                }
-                caller.call(workload, client, call).await?;
-                answered.fetch_add(1, Ordering::Relaxed);
+impl Plan {
+    fn parse(mut args: impl Iterator<Item = String>) -> anyhow::Result<Plan> {
+        let other = args.next().context("name etcd, tls, or the program of another release")?;
+        let mut names = (other != "etcd").then(|| ROWS_OF_RELEASES.to_owned());
+        let mut numbers = Vec::new();
+        while let Some(arg) = args.next() {
+            match arg.as_str() {
+                "--rows" => names = Some(args.next().context("--rows needs a list of rows")?),
+                _ => match arg.parse::<u64>() {
+                    Ok(number @ 1..=3_600) if numbers.len() < 2 => numbers.push(number),
+                    _ => {
+                        bail!("unexpected {arg:?}: give SECONDS and ROUNDS (1 to 3600), or --rows")
+                    }
+                },
             }
-            anyhow::Ok(())
-        });
+        }
+        let rows = names.map_or(Ok(ROWS.to_vec()), |names| rows_named(&names))?;
+        let duration = Duration::from_secs(numbers.first().copied().unwrap_or(3));
+        Ok(Plan { other, duration, rounds: numbers.get(1).copied().unwrap_or(5), rows })
     }
-    tokio::time::sleep(WARM_UP).await;
-    let before = (answered.load(Ordering::Relaxed), cpu_time(&system.pids())?, Instant::now());
-    tokio::time::sleep(duration).await;
-    let calls = answered.load(Ordering::Relaxed) - before.0;
-    let (used, elapsed) = (cpu_time(&system.pids())? - before.1, before.2.elapsed());
-    is_over.store(true, Ordering::Relaxed);
-    while let Some(ended) = calling.join_next().await {
-        ended??;
+
+    async fn start_other(&self) -> anyhow::Result<System> {
+        match self.other.as_str() {
+            "etcd" => System::etcd().await,
+            "tls" => System::holdfast(Options { secured: true, ..Options::default() }).await,
+            path => {
+                System::holdfast(Options { program: Some(path.into()), ..Options::default() }).await
+            }
+        }
     }
-    let calls = calls as f64;
-    Ok(Figures {
-        per_second: calls / elapsed.as_secs_f64(),
-        cpu_us: used.as_secs_f64() * 1e6 / calls,
-    })
 }
 
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+fn rows_named(names: &str) -> anyhow::Result<Vec<Row>> {
+    let mut known = ROWS.map(|row| row.0).to_vec();
+    known.dedup();
+    let mut rows = Vec::new();
+    for name in names.split(',') {
+        ensure!(known.contains(&name), "unknown row {name:?}; the rows are {}", known.join(", "));
+        rows.extend(ROWS.iter().filter(|row| row.0 == name));
+    }
+    Ok(rows)
+}
+
+/// The figures of each round, for Holdfast and for the other system.
+async fn compare(plan: &Plan, kind: Kind) -> anyhow::Result<[Vec<Vec<Figure>>; 2]> {
+    let systems = [System::holdfast(Options::default()).await?, plan.start_other().await?];
+    let mut found = [Vec::new(), Vec::new()];
+    for round in 0..plan.rounds {
+        for turn in 0..2 {
+            let which = usize::from((round + turn) % 2 == 1);
+            found[which].push(measure(&systems[which], kind, round, plan.duration).await?);
+        }
+    }
+    for system in &systems {
+        system.finish().await?;
+    }
+    Ok(found)
+}
+
+async fn measure(
+    system: &System,
+    kind: Kind,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    match kind {
+        Kind::Watch(writes) => delays::watch(system, writes, duration).await,
+        Kind::Lock => delays::hand_over(system, duration).await,
+        Kind::Idle => idle::cost(system, duration).await,
+        Kind::Frozen => delays::freeze(system).await,
+        Kind::Watches(clients) => rates::with_watches(system, clients, round, duration).await,
+        Kind::Rate(workload, clients) => {
+            rates::rate(system, workload, clients, round, duration).await
+        }
+    }
+}
+
+/// Prints a line for each figure of a row.
+fn print(title: &str, ours: &[Vec<Figure>], theirs: &[Vec<Figure>]) {
+    for (index, Figure { name, unit, .. }) in ours[0].iter().enumerate() {
+        let values = |rounds: &[Vec<Figure>]| -> Vec<f64> {
+            rounds.iter().map(|round| round[index].value).collect()
+        };
+        let (ours, theirs) = (values(ours), values(theirs));
+        let ratio = median(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect());
+        let ratio = if ratio.is_finite() { format!("{ratio:.2}") } else { "–".to_owned() };
+        let (ours, theirs) = (unit.show(median(ours)), unit.show(median(theirs)));
+        println!("| {title} | {name} | {ours} | {theirs} | {ratio} |");
+    }
 }

@@ -1,0 +1,49 @@
+//! One measured number, and how it is printed.
+
+use std::time::Duration;
+
+/// A result of one system in one round.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Figure {
+    pub(crate) name: &'static str,
+    pub(crate) value: f64,
+    pub(crate) unit: Unit,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Unit {
+    PerSecond,
+    Micros,
+    Millis,
+    MillisPerSecond,
+    Mebibytes,
+    Factor,
+}
+
+impl Unit {
+    pub(crate) fn figure(self, name: &'static str, value: f64) -> Figure {
+        Figure { name, value, unit: self }
+    }
+
+    pub(crate) fn show(self, value: f64) -> String {
+        match self {
+            Unit::PerSecond => format!("{value:.0}/s"),
+            Unit::Micros => format!("{value:.0} µs"),
+            Unit::Millis if value < 100.0 => format!("{value:.2} ms"),
+            Unit::Millis => format!("{value:.0} ms"),
+            Unit::MillisPerSecond => format!("{value:.1} ms/s"),
+            Unit::Mebibytes => format!("{value:.0} MiB"),
+            Unit::Factor => format!("{value:.2} ×"),
+        }
+    }
+}
+
+pub(crate) fn millis(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
+}
+
+/// The median of at least one value.
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
+}

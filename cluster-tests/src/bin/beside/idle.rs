@@ -1,0 +1,40 @@
+//! The cost of a cluster without calls.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use holdfast_cluster_tests::cpu_time;
+
+use crate::figure::{Figure, Unit, millis};
+use crate::system::System;
+
+/// Time for the nodes to finish their start.
+const SETTLE: Duration = Duration::from_secs(2);
+/// Processor time is counted in steps of 10 ms, so this row is measured so many times longer.
+const LONGER: u32 = 3;
+
+/// Memory and processor time of all nodes together.
+pub(crate) async fn cost(system: &System, duration: Duration) -> anyhow::Result<Vec<Figure>> {
+    let pids = system.pids();
+    tokio::time::sleep(SETTLE).await;
+    let (before, began) = (cpu_time(&pids)?, Instant::now());
+    tokio::time::sleep(duration * LONGER).await;
+    let used = millis(cpu_time(&pids)? - before) / began.elapsed().as_secs_f64();
+    Ok(vec![
+        Unit::Mebibytes.figure("memory (PSS)", mebibytes(&pids, "Pss:")?),
+        Unit::Mebibytes.figure("memory (RSS)", mebibytes(&pids, "Rss:")?),
+        Unit::MillisPerSecond.figure("processor time", used),
+    ])
+}
+
+/// The sum of one field of `smaps_rollup`; see proc_pid_smaps(5).
+fn mebibytes(pids: &[u32], field: &str) -> anyhow::Result<f64> {
+    let mut kibibytes = 0.0;
+    for pid in pids {
+        let path = format!("/proc/{pid}/smaps_rollup");
+        let text = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
+        let number = text.split_whitespace().skip_while(|word| *word != field).nth(1);
+        kibibytes += number.with_context(|| format!("{path} has no {field}"))?.parse::<f64>()?;
+    }
+    Ok(kibibytes / 1024.0)
+}

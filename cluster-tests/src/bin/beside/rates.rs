@@ -1,0 +1,153 @@
+//! Rates in a closed loop. Each client has its own connection to the leader.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use holdfast_cluster_tests::cpu_time;
+use tokio::task::JoinSet;
+
+use crate::figure::{Figure, Unit};
+use crate::system::{Caller, NODES, System, value};
+
+/// Keys of one client, used in turn.
+const KEYS: u64 = 10;
+/// How long clients call before they are measured.
+const WARM_UP: Duration = Duration::from_millis(500);
+const WATCHES: usize = 1_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Workload {
+    /// Each client writes its own keys.
+    Put,
+    /// Each write has a new key.
+    PutNew,
+    /// Each client reads its own key, linearizably.
+    Get,
+    /// All clients ask for the creation of the same keys, one after the other.
+    CreateOnce,
+    /// All clients add to one number.
+    Add,
+}
+
+struct Rate {
+    per_second: f64,
+    cpu_us: f64,
+}
+
+/// The rate of a workload, and the processor time of the nodes for one operation.
+pub(crate) async fn rate(
+    system: &System,
+    workload: Workload,
+    clients: u64,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    let rate = measure(system, workload, clients, round, duration).await?;
+    Ok(vec![
+        Unit::PerSecond.figure("rate", rate.per_second),
+        Unit::Micros.figure("processor time", rate.cpu_us),
+    ])
+}
+
+/// The rate of puts with watches on other keys, and its ratio to the rate without them.
+pub(crate) async fn with_watches(
+    system: &System,
+    clients: u64,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    let mut rates = [0.0; 2];
+    for turn in 0..2 {
+        let which = usize::from((round + turn) % 2 == 1);
+        let mut watching = open_watches(system, which * WATCHES).await?;
+        rates[which] = measure(system, Workload::Put, clients, round, duration).await?.per_second;
+        if let Some(ended) = watching.try_join_next() {
+            ended??;
+            bail!("a watch on another key reported a change");
+        }
+        watching.shutdown().await;
+    }
+    let [without, with] = rates;
+    Ok(vec![
+        Unit::PerSecond.figure("rate", with),
+        Unit::Factor.figure("of the rate without", with / without),
+    ])
+}
+
+/// Watches that are spread over the nodes. Each task waits for a change that never comes.
+async fn open_watches(
+    system: &System,
+    count: usize,
+) -> anyhow::Result<JoinSet<anyhow::Result<Vec<u8>>>> {
+    let mut callers: Vec<Caller> = (0..NODES).map(|node| system.caller(node)).collect();
+    let mut watching = JoinSet::new();
+    for number in 0..count {
+        let mut watcher = callers[number % NODES].watch(&format!("other/{number}/")).await?;
+        watching.spawn(async move { watcher.next().await });
+    }
+    Ok(watching)
+}
+
+/// Has so many clients call one after the other, and counts the answers in that time.
+async fn measure(
+    system: &System,
+    workload: Workload,
+    clients: u64,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Rate> {
+    let leader = system.leader().await?;
+    let mut callers = Vec::new();
+    for client in 0..clients {
+        // Connects, and writes the key for reads.
+        let mut caller = system.caller(leader);
+        caller.put(&client.to_string(), value(client, 0)).await?;
+        callers.push(caller);
+    }
+    let (answered, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let mut calling = JoinSet::new();
+    for (client, mut caller) in (0..).zip(callers) {
+        let (answered, is_over) = (Arc::clone(&answered), Arc::clone(&is_over));
+        calling.spawn(async move {
+            // Keys of one round are new to the next.
+            for number in (round << 32).. {
+                if is_over.load(Ordering::Relaxed) {
+                    break;
+                }
+                call(&mut caller, workload, client, number).await?;
+                answered.fetch_add(1, Ordering::Relaxed);
+            }
+            anyhow::Ok(())
+        });
+    }
+    tokio::time::sleep(WARM_UP).await;
+    let before = (answered.load(Ordering::Relaxed), cpu_time(&system.pids())?, Instant::now());
+    tokio::time::sleep(duration).await;
+    let calls = answered.load(Ordering::Relaxed) - before.0;
+    let (used, elapsed) = (cpu_time(&system.pids())? - before.1, before.2.elapsed());
+    is_over.store(true, Ordering::Relaxed);
+    while let Some(ended) = calling.join_next().await {
+        ended??;
+    }
+    ensure!(calls > 0, "no call was answered in {duration:?}");
+    let calls = calls as f64;
+    Ok(Rate { per_second: calls / elapsed.as_secs_f64(), cpu_us: used.as_secs_f64() * 1e6 / calls })
+}
+
+async fn call(
+    caller: &mut Caller,
+    workload: Workload,
+    client: u64,
+    number: u64,
+) -> anyhow::Result<()> {
+    let value = || value(client, number);
+    match workload {
+        Workload::Put => caller.put(&format!("{client}/{}", number % KEYS), value()).await,
+        Workload::PutNew => caller.put(&format!("{client}/{number}"), value()).await,
+        Workload::Get => caller.get(&client.to_string()).await,
+        Workload::CreateOnce => caller.create(&format!("once {number}"), value()).await,
+        Workload::Add => caller.add_one("number").await,
+    }
+}

@@ -1,0 +1,235 @@
+//! Holdfast and etcd behind one interface, so that the same code measures both.
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::{Client, Event, HeldLock, Role, Watch, WatchFilter, WatchOptions};
+use holdfast_cluster_tests::{Cluster, Options};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::etcd::{self, Etcd};
+
+pub(crate) const NODES: usize = 3;
+const VALUE_BYTES: usize = 200;
+
+/// A running cluster. All keys of Holdfast belong to one object.
+pub(crate) enum System {
+    Holdfast { cluster: Box<Cluster>, object: i64 },
+    Etcd(Etcd),
+}
+
+/// A client with its own connections, which it opens with its first call.
+pub(crate) enum Caller {
+    Holdfast { client: Client, object: i64 },
+    Etcd(etcd::Client),
+}
+
+pub(crate) enum Watcher {
+    Holdfast(Box<Watch>),
+    Etcd(Box<etcd::Watch>),
+}
+
+/// A lock that is held.
+pub(crate) enum Held {
+    Holdfast(Box<HeldLock>),
+    Etcd(Box<etcd::Held>),
+}
+
+/// A value that differs for each pair of numbers.
+pub(crate) fn value(client: u64, number: u64) -> Vec<u8> {
+    let mut value = format!("{client:08x}{number:016x}").into_bytes();
+    value.resize(VALUE_BYTES, b'.');
+    value
+}
+
+impl System {
+    pub(crate) async fn holdfast(options: Options) -> anyhow::Result<System> {
+        let cluster = Cluster::start(NODES, Options { default_timers: true, ..options }).await?;
+        let object = cluster.client().state().get_object_id("beside", "bench").await?;
+        Ok(System::Holdfast { cluster: Box::new(cluster), object })
+    }
+
+    pub(crate) async fn etcd() -> anyhow::Result<System> {
+        Ok(System::Etcd(Etcd::start(NODES).await?))
+    }
+
+    /// The processes, in the order of the nodes.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        match self {
+            System::Holdfast { cluster, .. } => {
+                (0..NODES).filter_map(|node| cluster.pid(node)).collect()
+            }
+            System::Etcd(etcd) => etcd.pids(),
+        }
+    }
+
+    /// Waits until there is a leader.
+    pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
+        match self {
+            System::Holdfast { cluster, .. } => cluster.leader().await,
+            System::Etcd(etcd) => etcd.leader().await,
+        }
+    }
+
+    /// Whether this node says that it is the leader.
+    pub(crate) async fn leads(&self, node: usize) -> anyhow::Result<bool> {
+        match self {
+            System::Holdfast { cluster, .. } => {
+                Ok(cluster.status(node).await?.role == Role::Leader)
+            }
+            System::Etcd(etcd) => etcd.leads(node).await,
+        }
+    }
+
+    /// A client of all nodes that starts with this one.
+    pub(crate) fn caller(&self, node: usize) -> Caller {
+        match self {
+            System::Holdfast { cluster, object } => {
+                Caller::Holdfast { client: cluster.client_on(node), object: *object }
+            }
+            System::Etcd(etcd) => Caller::Etcd(etcd.client(node)),
+        }
+    }
+
+    /// A client whose first call goes to this node, even if it is a watch.
+    pub(crate) fn caller_only(&self, node: usize) -> Caller {
+        match self {
+            System::Holdfast { cluster, object } => {
+                Caller::Holdfast { client: cluster.client_only(node), object: *object }
+            }
+            System::Etcd(_) => self.caller(node),
+        }
+    }
+
+    /// Stops a node's process. Its connections stay open.
+    pub(crate) fn freeze(&self, node: usize) -> anyhow::Result<()> {
+        self.signal(node, Signal::STOP)
+    }
+
+    /// Lets a frozen node continue, and waits until it follows the leader.
+    pub(crate) async fn thaw(&self, node: usize) -> anyhow::Result<()> {
+        self.signal(node, Signal::CONT)?;
+        match self {
+            System::Holdfast { cluster, .. } => cluster.settled().await,
+            System::Etcd(etcd) => etcd.leader().await.map(drop),
+        }
+    }
+
+    /// Fails if a node has ended.
+    pub(crate) async fn finish(&self) -> anyhow::Result<()> {
+        match self {
+            System::Holdfast { cluster, .. } => cluster.finish().await,
+            System::Etcd(etcd) => etcd.leader().await.map(drop),
+        }
+    }
+
+    fn signal(&self, node: usize, signal: Signal) -> anyhow::Result<()> {
+        let pids = self.pids();
+        ensure!(pids.len() == NODES, "a node has ended");
+        let pid = Pid::from_raw(pids[node].try_into()?).context("a node has no pid")?;
+        Ok(kill_process(pid, signal)?)
+    }
+}
+
+impl Caller {
+    pub(crate) async fn put(&mut self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
+        match self {
+            Caller::Holdfast { client, object } => {
+                Ok(client.state().set(*object, key, value).await.map(drop)?)
+            }
+            Caller::Etcd(client) => client.put(key.into(), value).await,
+        }
+    }
+
+    /// A put that moves on from a silent node. Every put of Holdfast's client does that.
+    pub(crate) async fn put_at_any_node(
+        &mut self,
+        key: &str,
+        value: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        match self {
+            Caller::Holdfast { .. } => self.put(key, value).await,
+            Caller::Etcd(client) => client.put_at_any_node(key.into(), value).await,
+        }
+    }
+
+    /// Reads a key that must exist.
+    pub(crate) async fn get(&mut self, key: &str) -> anyhow::Result<()> {
+        let exists = match self {
+            Caller::Holdfast { client, object } => {
+                client.state().get(*object, key).await?.is_some()
+            }
+            Caller::Etcd(client) => client.exists(key.into()).await?,
+        };
+        ensure!(exists, "key {key} does not exist");
+        Ok(())
+    }
+
+    pub(crate) async fn create(&mut self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
+        match self {
+            Caller::Holdfast { client, object } => {
+                Ok(client.state().create(*object, key, value).await.map(drop)?)
+            }
+            Caller::Etcd(client) => client.create(key.into(), value).await,
+        }
+    }
+
+    pub(crate) async fn add_one(&mut self, key: &str) -> anyhow::Result<()> {
+        match self {
+            Caller::Holdfast { client, object } => {
+                Ok(client.state().add(*object, key, 1).await.map(drop)?)
+            }
+            Caller::Etcd(client) => {
+                client.update(key.into(), |old| plus_one(old).to_string().into()).await
+            }
+        }
+    }
+
+    /// Watches the keys with this prefix from now on. Holdfast's client chooses one of its nodes at random.
+    pub(crate) async fn watch(&mut self, prefix: &str) -> anyhow::Result<Watcher> {
+        match self {
+            Caller::Holdfast { client, object } => {
+                let filter =
+                    WatchFilter::State { object: Some(*object), name_prefix: prefix.to_owned() };
+                let options = WatchOptions { from_revision: None, filters: vec![filter] };
+                Ok(Watcher::Holdfast(Box::new(client.watch(options).await?)))
+            }
+            Caller::Etcd(client) => Ok(Watcher::Etcd(Box::new(client.watch(prefix).await?))),
+        }
+    }
+
+    /// Opens a lease, and waits for a lock under it.
+    pub(crate) async fn lock(&mut self, name: &str) -> anyhow::Result<Held> {
+        match self {
+            Caller::Holdfast { client, .. } => {
+                Ok(Held::Holdfast(Box::new(client.locks().lock(name).hold().await?)))
+            }
+            Caller::Etcd(client) => Ok(Held::Etcd(Box::new(client.lock(name.into()).await?))),
+        }
+    }
+}
+
+impl Watcher {
+    /// The next value that is written.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Vec<u8>> {
+        match self {
+            Watcher::Holdfast(watch) => match watch.next().await?.event {
+                Event::StatePut { value, .. } => Ok(value),
+                event => anyhow::bail!("unexpected event {event:?}"),
+            },
+            Watcher::Etcd(watch) => watch.next().await,
+        }
+    }
+}
+
+impl Held {
+    pub(crate) async fn release(self) -> anyhow::Result<()> {
+        match self {
+            Held::Holdfast(held) => Ok(held.release().await?),
+            Held::Etcd(held) => held.release().await,
+        }
+    }
+}
+
+fn plus_one(old: Option<&[u8]>) -> u64 {
+    let text = old.map(String::from_utf8_lossy);
+    text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) + 1
+}
