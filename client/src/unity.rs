@@ -5,12 +5,14 @@
 //! names both. Otherwise it would depend on chance which of them a program uses.
 //!
 //! Endpoints that do not answer about as soon as the first one did hold nobody up: they are not looked at.
+//! A slow first answer may have waited for an election, so its node is asked again to measure the distance.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use holdfast_proto::v1 as proto;
 use tokio::sync::Mutex;
@@ -27,6 +29,8 @@ use crate::rpc;
 const WAIT_MIN: Duration = Duration::from_millis(250);
 /// Longest time.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// How many round trips the other endpoints get: one each for TCP, TLS and the call, and one to spare.
+const ROUND_TRIPS: u32 = 4;
 /// How long the endpoints count as divided before they are asked again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
@@ -62,7 +66,8 @@ impl Unity {
         let wait = (first_took * 2).clamp(WAIT_MIN, WAIT_MAX);
         let Some((home, address)) = pool.home() else { return Ok(()) };
         let others = pool.configured().into_iter().filter(|other| *other.address() != address);
-        let answers = join_all(others.map(|other| cluster_of(other, wait))).await;
+        let patience = patience(pool.at(&address), wait).shared();
+        let answers = join_all(others.map(|other| cluster_of(other, wait, patience.clone()))).await;
         let (ours, strangers): (Vec<_>, Vec<_>) =
             answers.into_iter().flatten().partition(|(_, cluster)| **cluster == *home);
         if let Some((elsewhere, other)) = strangers.into_iter().next() {
@@ -81,8 +86,27 @@ impl Unity {
     }
 }
 
-/// The cluster that an endpoint belongs to, if it says so in time.
-async fn cluster_of(endpoint: Arc<Endpoint>, wait: Duration) -> Option<(Arc<Endpoint>, String)> {
+/// Ends when the other endpoints have had their time: after `wait`, or earlier if the `first` one is near.
+async fn patience(first: Arc<Endpoint>, wait: Duration) {
+    let began = Instant::now();
+    let measure = async {
+        let connection = first.connection().await.ok()?;
+        rpc::send(&connection, proto::StatusRequest {}, wait, None).await.ok()?;
+        Some(began.elapsed() * ROUND_TRIPS)
+    };
+    let needed = match wait > WAIT_MIN {
+        true => tokio::time::timeout(wait, measure).await.ok().flatten(),
+        false => None,
+    };
+    tokio::time::sleep_until(began + needed.unwrap_or(wait).clamp(WAIT_MIN, wait)).await;
+}
+
+/// The cluster that an endpoint belongs to, if it says so before `patience` ends, which is within `wait`.
+async fn cluster_of(
+    endpoint: Arc<Endpoint>,
+    wait: Duration,
+    patience: impl Future<Output = ()>,
+) -> Option<(Arc<Endpoint>, String)> {
     let ask = async {
         let connection = endpoint.connection().await.ok()?;
         let answer = rpc::send(&connection, proto::StatusRequest {}, wait, None).await;
@@ -90,7 +114,11 @@ async fn cluster_of(endpoint: Arc<Endpoint>, wait: Duration) -> Option<(Arc<Endp
         endpoint.forget(&connection);
         Some(answer.ok()?.header?.cluster_id)
     };
-    let cluster = tokio::time::timeout(wait, ask).await.ok()??;
+    let cluster = tokio::select! {
+        biased;
+        cluster = ask => cluster?,
+        () = patience => return None,
+    };
     (!cluster.is_empty()).then_some((endpoint, cluster))
 }
 
