@@ -3,7 +3,7 @@
 //! One call is sent as one or more *copies*. A copy goes to one endpoint and ends with an answer,
 //! or is lost (the connection broke, or the node itself does not know). When a copy has not been
 //! answered for a while another one goes to another endpoint beside it, so that a node that hangs
-//! costs a second and not the deadline. A node without a leader holds a call until there is one,
+//! does not cost the deadline (`hedge`). A node without a leader holds a call until there is one,
 //! so a copy that is not answered at once is nothing unusual.
 //!
 //! Invariants:
@@ -33,12 +33,13 @@ use crate::endpoint::Endpoint;
 use crate::error::{
     Answer, Attempt, Cause, Error, Header, Reach, Refusal, SILENCE, spoils_connection,
 };
+use crate::hedge::{Class, Hedge};
 use crate::home::ClusterId;
 use crate::pool::Pool;
 use crate::rpc::{self, Call, Headed};
 
-/// Most copies of one call in the air together: enough to get around two nodes that hang.
-const COPIES_MAX: usize = 4;
+/// Longest request that may get an early copy, in bytes. Longer ones take their time on a slow link.
+const SMALL_BYTES_MAX: usize = 64 << 10;
 /// Pause after all endpoints have failed once; doubles from round to round.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between rounds: about an election, after which a leader can be found.
@@ -79,17 +80,17 @@ pub(crate) enum Run {
     Further,
 }
 
-/// Sends `load(resent)` until it is answered or the deadline passes. `cluster` is the only one that it may go
+/// Sends `request` until it is answered or the deadline passes. `cluster` is the only one that it may go
 /// to; none: whichever the client talks to.
 pub(crate) async fn run<C: Call>(
     pool: &Pool,
     kind: Kind,
     cluster: Option<ClusterId>,
     deadline: Deadline,
-    load: impl Fn(bool) -> C + Sync,
+    request: &C,
 ) -> Result<C::Response, Error> {
     let started = Instant::now();
-    let result = run_again(pool, kind, Run::Only, cluster, deadline, load).await;
+    let result = run_again(pool, kind, Run::Only, cluster, deadline, request, |_, _| {}).await;
     // Of writes and changes it is known before they are sent.
     if kind == Kind::Read && matches!(result, Ok(_) | Err(Error::Refused { .. })) {
         pool.check_unity(started.elapsed()).await?;
@@ -99,14 +100,21 @@ pub(crate) async fn run<C: Call>(
 
 /// As [`run`], for a call that may take several runs. What was said of earlier ones counts as one copy that
 /// was lost, so that all copies are marked as resent and none is reported as definitely not applied.
+/// `stamp(copy, resent)` completes each copy when it is sent.
 pub(crate) async fn run_again<C: Call>(
     pool: &Pool,
     kind: Kind,
     nth: Run,
     cluster: Option<ClusterId>,
     deadline: Deadline,
-    load: impl Fn(bool) -> C + Sync,
+    request: &C,
+    stamp: impl Fn(&mut C, bool) + Sync,
 ) -> Result<C::Response, Error> {
+    let load = |resent| {
+        let mut copy = request.clone();
+        stamp(&mut copy, resent);
+        copy
+    };
     let lost = u32::from(nth == Run::Further);
     let sent = AtomicU32::new(lost);
     let cluster = cluster.as_ref();
@@ -114,8 +122,9 @@ pub(crate) async fn run_again<C: Call>(
         Progress::<C::Response> { lost, cluster, ..Progress::new(pool, kind, C::NAME, &sent) };
     let mut round = Round::default();
     let mut flights = FuturesUnordered::new();
-    let mut hedge = Hedge::new(kind, pool, deadline);
-    hedge.is_allowed &= nth != Run::First;
+    let (class, attempt_timeout) = (class(kind, request), pool.config().attempt_timeout);
+    let mut hedge = Hedge::new(pool.latencies(), class, attempt_timeout, deadline.remaining());
+    let may_hedge = kind != Kind::Admin && nth != Run::First;
     let carried_out_by = match nth {
         Run::First => deadline.at_most(deadline.remaining().mul_f64(FIRST_SHARE)),
         Run::Only | Run::Further => deadline,
@@ -137,10 +146,10 @@ pub(crate) async fn run_again<C: Call>(
         let mut pause = None;
         let kept = if progress.may_end_not_applied() { closing } else { Duration::ZERO };
         let may_send = progress.may_send() && carried_out_by.remaining() > kept;
-        if flights.len() < hedge.copies && may_send {
+        if hedge.has_room() && may_send {
             match round.next(pool) {
                 Some(endpoint) => {
-                    hedge.sent_to(&endpoint);
+                    hedge.sent_to(&endpoint, Instant::now());
                     let cluster = cluster.cloned().or_else(|| pool.cluster());
                     flights.push(transmit(endpoint, cluster, carried_out_by, &sent, &load));
                     continue;
@@ -155,14 +164,16 @@ pub(crate) async fn run_again<C: Call>(
                 None => pause = Some(round.pause()),
             }
         }
+        let due = hedge.due().filter(|_| may_hedge);
         tokio::select! {
             biased;
             Some(flight) = flights.next() => {
+                hedge.land(&flight.endpoint, flight.term(), Instant::now());
                 round.land(&flight.endpoint);
                 progress.take_in(flight);
             }
-            () = sleep_or_never(pause) => round.begin_again(),
-            () = hedge.due() => hedge.add_copy(),
+            () = sleep_or_never(pause.map(|pause| Instant::now() + pause)) => round.begin_again(),
+            () = sleep_or_never(due) => hedge.wake(Instant::now()),
             () = deadline.reached() => {}
         }
     }
@@ -196,6 +207,16 @@ pub(crate) async fn run_at<C: Call>(
     }
 }
 
+/// The calls whose latency says how long this one should take; `None` if its size or its work decides.
+fn class<C: Call>(kind: Kind, request: &C) -> Option<Class> {
+    let class = match kind {
+        Kind::Read => Class::Read,
+        Kind::Write => Class::Write,
+        Kind::Admin => return None,
+    };
+    (!C::HAS_PARTS && request.encoded_len() <= SMALL_BYTES_MAX).then_some(class)
+}
+
 /// One copy that has landed.
 struct Flight<R> {
     endpoint: Arc<Endpoint>,
@@ -203,6 +224,17 @@ struct Flight<R> {
     was_sent: bool,
     was_resent: bool,
     result: Result<R, Answer>,
+}
+
+impl<R: Headed> Flight<R> {
+    /// The term of the node that carried it out or refused it.
+    fn term(&self) -> Option<u64> {
+        match &self.result {
+            Ok(response) => response.header().map(|header| header.term),
+            Err(Answer::Refused(refusal)) => refusal.header.as_ref().map(|header| header.term),
+            Err(Answer::NotSent { .. } | Answer::Elsewhere { .. } | Answer::Unknown { .. }) => None,
+        }
+    }
 }
 
 async fn transmit<C: Call>(
@@ -526,59 +558,9 @@ impl Round {
     }
 }
 
-/// When to send another copy beside those in the air.
-struct Hedge {
-    copies: usize,
-    is_allowed: bool,
-    wait: Duration,
-    at: Instant,
-    newest: Option<(Arc<Endpoint>, Instant)>,
-    /// Silence after which a node is suspect, however short the call's own time is.
-    suspect: Duration,
-}
-
-impl Hedge {
-    fn new(kind: Kind, pool: &Pool, deadline: Deadline) -> Hedge {
-        let wait = pool.config().attempt_timeout.min(deadline.remaining() / 4);
-        Hedge {
-            copies: 1,
-            is_allowed: kind != Kind::Admin,
-            wait,
-            at: Instant::now() + wait,
-            newest: None,
-            suspect: pool.config().attempt_timeout,
-        }
-    }
-
-    fn sent_to(&mut self, endpoint: &Arc<Endpoint>) {
-        let now = Instant::now();
-        self.newest = Some((endpoint.clone(), now));
-        self.at = now + self.wait;
-    }
-
-    async fn due(&self) {
-        if self.is_allowed && self.copies < COPIES_MAX {
-            tokio::time::sleep_until(self.at).await;
-        } else {
-            std::future::pending::<()>().await;
-        }
-    }
-
-    fn add_copy(&mut self) {
-        if let Some((silent, since)) = self.newest.take()
-            && since.elapsed() >= self.suspect
-        {
-            silent.mark_bad();
-        }
-        self.copies += 1;
-        self.wait = self.wait * 3 / 2;
-        self.at = Instant::now() + self.wait;
-    }
-}
-
-async fn sleep_or_never(pause: Option<Duration>) {
-    match pause {
-        Some(pause) => tokio::time::sleep(pause).await,
+async fn sleep_or_never(until: Option<Instant>) {
+    match until {
+        Some(until) => tokio::time::sleep_until(until).await,
         None => std::future::pending().await,
     }
 }

@@ -225,7 +225,7 @@ impl Client {
         request: C,
     ) -> Result<C::Response, Error> {
         let cluster = self.shared.pool.home_of(&request)?;
-        call::run(&self.shared.pool, Kind::Read, cluster, deadline, |_| request.clone()).await
+        call::run(&self.shared.pool, Kind::Read, cluster, deadline, &request).await
     }
 
     /// Makes a change of the cluster itself, which has no session.
@@ -251,7 +251,7 @@ impl Client {
         request: C,
     ) -> Result<C::Response, Error> {
         let deadline = Deadline::after(self.call_timeout);
-        call::run(&self.shared.pool, kind, cluster, deadline, |_| request.clone()).await
+        call::run(&self.shared.pool, kind, cluster, deadline, &request).await
     }
 
     /// Asks one node, once.

@@ -4,6 +4,7 @@
 //! was never sent. Everybody who needs the connection waits for the same attempt. A connection that
 //! broke is forgotten, and the next call makes a new one.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
@@ -62,6 +63,12 @@ struct State {
     /// Whether the last handshake showed a node that the credential is not for.
     is_untrusted: bool,
     avoid_until: Option<Instant>,
+    /// When the present connection was made.
+    connecting: Option<Range<Instant>>,
+    /// How long calls have waited here in vain since it last answered or was marked as bad.
+    silence: Duration,
+    /// The end of the last of these waits.
+    silent_until: Option<Instant>,
     /// The cluster that answered here last.
     cluster: Option<ClusterId>,
     /// The last one that answered here while it was the client's.
@@ -87,6 +94,9 @@ impl Endpoint {
             failures: 0,
             is_untrusted: false,
             avoid_until: None,
+            connecting: None,
+            silence: Duration::ZERO,
+            silent_until: None,
             cluster: None,
             home: None,
         };
@@ -122,13 +132,18 @@ impl Endpoint {
                 Slot::Connecting(connecting) => connecting.clone(),
                 Slot::Idle => {
                     state.generation += 1;
+                    state.connecting = None;
                     let connecting = self.connect(state.generation);
                     state.slot = Slot::Connecting(connecting.clone());
                     connecting
                 }
             }
         };
+        let began = Instant::now();
         let result = connecting.clone().await;
+        if result.is_ok() {
+            self.note_connecting(began..Instant::now());
+        }
         let mut state = self.lock();
         let is_mine =
             matches!(&state.slot, Slot::Connecting(present) if present.ptr_eq(&connecting));
@@ -164,6 +179,16 @@ impl Endpoint {
         connection.boxed().shared()
     }
 
+    /// A call has waited so long for the present connection. Only the first report counts.
+    pub(crate) fn note_connecting(&self, connecting: Range<Instant>) {
+        self.lock().connecting.get_or_insert(connecting);
+    }
+
+    /// When the present connection was made; `None` while it is being made.
+    pub(crate) fn connecting(&self) -> Option<Range<Instant>> {
+        self.lock().connecting.clone()
+    }
+
     pub(crate) fn is_untrusted(&self) -> bool {
         self.lock().is_untrusted
     }
@@ -183,6 +208,19 @@ impl Endpoint {
         let mut state = self.lock();
         state.failures = 0;
         state.avoid_until = None;
+        state.silence = Duration::ZERO;
+    }
+
+    /// A call has waited here in vain. Marks it as bad once such waits add up to `limit`; overlaps count once.
+    pub(crate) fn note_silence(&self, waited: Range<Instant>, limit: Duration) {
+        let mut state = self.lock();
+        let counted = state.silent_until.replace(waited.end).unwrap_or(waited.start);
+        state.silence += waited.end.saturating_duration_since(counted.max(waited.start));
+        if state.silence >= limit {
+            state.silence = Duration::ZERO;
+            drop(state);
+            self.mark_bad();
+        }
     }
 
     /// It failed or did not answer in time: prefer others for a while. Failures within the time in

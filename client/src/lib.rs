@@ -33,10 +33,10 @@
 //! - A holder learns that its lease is lost before the cluster can give its claims to another master.
 //!
 //! # Where things are
-//! `client` what the facades share · `call` sends one call until it is answered · `pool` and `endpoint`
-//! choose a node · `home`, `numbers` and `unity` know which cluster it belongs to · `pipeline` many calls
-//! on one stream · `session` numbering of writes · `pending` writes that are sent again · `error` the
-//! outcomes, and the inverse of the node's map to gRPC statuses · `lease`, `life`, `attach` and `instance`
+//! `client` what the facades share · `call` sends one call until it is answered · `hedge` times its copies ·
+//! `pool` and `endpoint` choose a node · `home`, `numbers` and `unity` know which cluster it belongs to ·
+//! `pipeline` many calls on one stream · `session` numbering of writes · `pending` writes that are sent again ·
+//! `error` the outcomes, and the inverse of the node's map to gRPC statuses · `lease`, `life`, `attach` and `instance`
 //! keep a lease · `line` waits in line under one · `named_lock`, `held_lock` and `lock_use` ask for a lock,
 //! hold it and tell who does · `closing` frees it in the background ·
 //! `watch` and `lock_watch` streams of changes that continue on
@@ -63,6 +63,7 @@ mod endpoint;
 mod error;
 mod exclusive;
 mod grouped;
+mod hedge;
 mod held_lock;
 mod home;
 mod instance;

@@ -84,15 +84,13 @@ impl<W: Write> Pending<W> {
         };
         // Should this future be dropped.
         self.may_have_left = true;
-        let load = |resent| {
-            let mut request = self.request.clone();
-            request.set_context(seq.context(resent));
-            request
-        };
+        let stamp = |copy: &mut W, resent| copy.set_context(seq.context(resent));
         let deadline = deadline.at_most(self.session.call_timeout_max());
         let pool = self.client.pool();
         let cluster = self.session.cluster.clone();
-        match call::run_again(&pool, Kind::Write, nth, cluster, deadline, load).await {
+        match call::run_again(&pool, Kind::Write, nth, cluster, deadline, &self.request, stamp)
+            .await
+        {
             Ok(response) => {
                 self.decide(true);
                 Sent::Decided(Ok(response))

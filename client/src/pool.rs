@@ -14,6 +14,7 @@ use crate::config::ClientConfig;
 use crate::credential::Credential;
 use crate::endpoint::Endpoint;
 use crate::error::{Answer, Error, Header};
+use crate::hedge::Latencies;
 use crate::home::{ClusterId, Heard, Home, other_cluster};
 use crate::numbers::Numbered;
 use crate::unity::Unity;
@@ -28,6 +29,7 @@ pub(crate) struct Pool {
     // A std lock: held for a walk over a few endpoints, never across an await.
     known: Mutex<Known>,
     unity: Unity,
+    latencies: Latencies,
 }
 
 #[derive(Debug)]
@@ -55,7 +57,12 @@ impl Pool {
         for address in &config.endpoints {
             known.add(address, false, &config);
         }
-        Pool { config, known: Mutex::new(known), unity: Unity::default() }
+        Pool {
+            config,
+            known: Mutex::new(known),
+            unity: Unity::default(),
+            latencies: Latencies::default(),
+        }
     }
 
     /// The same endpoints without their connections, for calls to this cluster.
@@ -73,6 +80,10 @@ impl Pool {
 
     pub(crate) fn config(&self) -> &Arc<ClientConfig> {
         &self.config
+    }
+
+    pub(crate) fn latencies(&self) -> &Latencies {
+        &self.latencies
     }
 
     pub(crate) fn credential(&self) -> Option<Credential> {

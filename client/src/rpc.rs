@@ -25,10 +25,12 @@ const CLUSTER: &str = "holdfast-cluster";
 type Sent<C> = Result<Response<<C as Call>::Response>, Status>;
 
 /// A request that is sent as it is.
-pub(crate) trait Call: Numbered + Clone + Send + Sync + 'static {
+pub(crate) trait Call: prost::Message + Numbered + Clone + Send + Sync + 'static {
     type Response: Headed;
     /// Name for messages, as `service.call`.
     const NAME: &'static str;
+    /// Whether the answer is a stream of parts.
+    const HAS_PARTS: bool = false;
     fn send(channel: Channel, request: Request<Self>) -> impl Future<Output = Sent<Self>> + Send;
 
     /// Sends it on the stream that many calls share; None if it goes by itself.
@@ -128,6 +130,7 @@ macro_rules! call {
     };
     (@parts $path:literal $response:ident, |$channel:ident, $request:ident| $send:block) => {
         type Response = Opened<proto::$response>;
+        const HAS_PARTS: bool = true;
         async fn send($channel: Channel, $request: Request<Self>) -> Sent<Self> {
             Opened::of($send?).await
         }

@@ -230,8 +230,7 @@ impl Session {
         let context = proto::WriteContext { session_id: self.id, ..Default::default() };
         let request = proto::KeepSessionRequest { context: Some(context) };
         let deadline = Deadline::after(self.idle / 8);
-        let result =
-            call::run(&pool, Kind::Read, self.cluster.clone(), deadline, |_| request).await;
+        let result = call::run(&pool, Kind::Read, self.cluster.clone(), deadline, &request).await;
         match result {
             Ok(_) => *self.used.lock().unwrap_or_else(PoisonError::into_inner) = began,
             Err(error) if error.is_session_gone() || error.is_of_other_cluster() => {
@@ -304,7 +303,7 @@ async fn open(pool: &Pool, idle: Duration, deadline: Deadline) -> Result<Session
     let began = BootTime::now();
     let idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
     let request = proto::OpenSessionRequest { idle_ms };
-    let opened = call::run(pool, Kind::Read, None, deadline, |_| request).await;
+    let opened = call::run(pool, Kind::Read, None, deadline, &request).await;
     // The write that needs the session was not sent.
     let opened = opened.map_err(Error::before_sending)?;
     let cluster = opened.header.map(|header| header.cluster_id).filter(|id| !id.is_empty());

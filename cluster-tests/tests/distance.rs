@@ -14,6 +14,8 @@ use holdfast_cluster_tests::{
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::object_store::reads;
+
 const FARTHEST_MS: u64 = 300;
 
 /// Who is far from the others.
@@ -121,6 +123,59 @@ async fn writes_reads_and_leases_go_on_at_a_distance() -> anyhow::Result<()> {
         futures::future::try_join_all(runs).await?;
     }
     Ok(())
+}
+
+/// A library that delays each `fdatasync` by 200 ms while the file `SWITCH` exists.
+const SLOW_SYNC: &str = "
+#include <sys/syscall.h>
+#include <unistd.h>
+int fdatasync(int fd) {
+    if (access(SWITCH, F_OK) == 0) usleep(200000);
+    return syscall(SYS_fdatasync, fd);
+}";
+
+/// Lets a new client write and read, each write taking at least `slow`, and counts its copies.
+async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> anyhow::Result<()> {
+    let (leader, pairs) = (cluster.leader().await?, timed(40, 1));
+    let state = cluster.client_on(leader + 1).state();
+    let served = async || {
+        anyhow::Ok(cluster.status(leader).await?.requests_proposed + reads(cluster).await?)
+    };
+    let before = served().await?;
+    let object = state.get_object_id(what, "Test").await?;
+    for pair in 0..pairs {
+        let began = Instant::now();
+        state.set(object, "key", pair.to_string()).await?;
+        ensure!(began.elapsed() >= slow, "{what}: a write took only {:?}", began.elapsed());
+        state.get(object, "key").await?.context("it was written")?;
+    }
+    // With the session and the object.
+    let calls: u64 = 2 * pairs + 2;
+    let copies = (served().await? - before).saturating_sub(calls);
+    report(what, format!("{copies} copies of {calls} calls, none unknown"));
+    ensure!(!is_timed() || copies * 20 < calls, "{what}: {copies} copies of {calls} calls");
+    Ok(())
+}
+
+// N10 G5
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let [source, library, switch] = ["slow.c", "slow.so", "on"].map(|name| dir.path().join(name));
+    std::fs::write(&source, SLOW_SYNC)?;
+    let define = format!("-DSWITCH=\"{}\"", switch.display());
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", &define, "-o"]).args([&library, &source]);
+    ensure!(cc.status()?.success(), "cc");
+    let mut options = Options { network: true, ..Options::default() };
+    options.env.push(("LD_PRELOAD".to_owned(), library.display().to_string()));
+    let cluster = Cluster::start(3, options).await?;
+    std::fs::write(&switch, "")?;
+    few_calls_are_copied(&cluster, "syncs of 200 ms", millis(200)).await?;
+    std::fs::remove_file(&switch)?;
+    place(&cluster, Far::All, FARTHEST_MS).await?;
+    few_calls_are_copied(&cluster, "round trips of 300 ms", millis(FARTHEST_MS)).await?;
+    cluster.finish().await
 }
 
 // A node that starts waited 300 ms for what the others have heard from it, which is less than a connection takes.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::Client;
+use holdfast_client::{Client, State};
 use holdfast_cluster_tests::{
     Cluster, HANG, Options, Percentiles, bound, millis, report, scale, timed,
 };
@@ -46,25 +46,59 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("frozen", "Test").await?;
-    let mut took = Vec::new();
-    for round in 0..scale(10, 2) {
+    let (mut took, mut lags, mut new) = (Vec::new(), Vec::new(), Vec::new());
+    for round in 0..scale(10, timed(6, 2)) {
         let leader = cluster.leader().await?;
         state.set(object, "before", round.to_string()).await?;
+        // Its first endpoint is the frozen node, or a follower.
+        let newcomer = cluster.client_on(leader + round % 2);
         let frozen = Instant::now();
         cluster.pause(leader)?;
-        state.set(object, "after", round.to_string()).await?;
-        took.push(frozen.elapsed());
+        let write = async |state: State, key: &str| {
+            state.set(object, key, round.to_string()).await?;
+            anyhow::Ok(frozen.elapsed())
+        };
+        let (elected, connected, first) = tokio::try_join!(
+            successor(&cluster, leader),
+            write(state.clone(), "after"),
+            write(newcomer.state(), "new"),
+        )?;
+        took.push(connected);
+        lags.push(connected.saturating_sub(elected - frozen));
+        new.push(first);
         // It believes that it leads: what it is asked now must not come from its old state.
         cluster.resume(leader)?;
         let read = cluster.client_only(leader).state().get(object, "after").await?;
         let read = read.context("an acknowledged write is gone")?.bytes;
         ensure!(read == round.to_string().into_bytes(), "a stale read from the old leader");
         cluster.settled().await?;
+        // A freeze counts as one long round trip, and two among the last three delay elections.
+        tokio::time::sleep(millis(timed(3000, 0))).await;
     }
-    let took = Percentiles::of(took);
+    let [took, lags, new] = [took, lags, new].map(Percentiles::of);
     report("leader frozen (SIGSTOP): to first acknowledged write", &took);
+    report("leader frozen: from the new leader to that write", &lags);
+    report("leader frozen: to the first write of a new client", &new);
     ensure!(took.worst() < bound(Duration::from_secs(3)), "{took}");
+    ensure!(lags.worst() < bound(millis(150)), "{lags}");
+    // The median, because an election may need a second round.
+    ensure!(new.median() < bound(Duration::from_secs(1)), "{new}");
     cluster.finish().await
+}
+
+/// Waits until another one of three nodes says that it leads; returns when that was.
+async fn successor(cluster: &Cluster, old: usize) -> anyhow::Result<Instant> {
+    let began = Instant::now();
+    loop {
+        for node in [(old + 1) % 3, (old + 2) % 3] {
+            let status = cluster.status(node).await;
+            if status.is_ok_and(|status| status.header.leader_id == status.header.node_id) {
+                return Ok(Instant::now());
+            }
+        }
+        ensure!(began.elapsed() < HANG, "no other node leads");
+        tokio::time::sleep(millis(timed(5, 100))).await;
+    }
 }
 
 // N4 G5
