@@ -33,11 +33,11 @@ pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .method_not_allowed_fallback(only_get)
         .with_state(Pages { node: Arc::clone(node), metrics: Arc::new(Metrics::new(node)) });
     let routes = grpc::client_routes(node).into_axum_router();
     let identify = middleware::from_fn_with_state(Arc::clone(node), grpc::access::caller::identify);
-    let routes = routes.merge(pages).merge(web::routes(node)).fallback(nowhere).layer(identify);
+    let pages = pages.merge(web::routes(node)).method_not_allowed_fallback(only_get);
+    let routes = routes.merge(pages).fallback(nowhere).layer(identify);
     let security = Some(Arc::clone(node.peers.security()));
     Front { guard: Guard::of(node), security }.around(routes)
 }
@@ -106,21 +106,28 @@ async fn metrics(State(pages): State<Pages>) -> Response<Body> {
     }
 }
 
-async fn only_get() -> Response<Body> {
+async fn only_get(request: Request) -> Response<Body> {
+    if is_grpc(&request) {
+        return nowhere(request).await;
+    }
     let text = "use GET to read this page\n".to_owned();
     page(StatusCode::METHOD_NOT_ALLOWED, TEXT, text)
 }
 
 /// Neither a service nor a page.
 async fn nowhere(request: Request) -> Response<Body> {
-    let kind = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
+    if is_grpc(&request) {
         return tonic::Status::unimplemented("unknown method").into_http();
     }
     let text =
         "not found; this port serves gRPC, /v1, a status page at /, /livez, /readyz and /metrics\n"
             .to_owned();
     page(StatusCode::NOT_FOUND, TEXT, text)
+}
+
+fn is_grpc(request: &Request) -> bool {
+    let kind = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    kind.is_some_and(|kind| kind.starts_with(b"application/grpc"))
 }
 
 fn page(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {
