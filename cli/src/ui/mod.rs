@@ -188,11 +188,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// A value of a query (RFC 3986, section 2.1).
+/// A value of a query.
 fn encoded(value: &str) -> String {
-    let spell = |byte: u8| match byte.is_ascii_alphanumeric() {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    value.bytes().map(spell).collect()
+    form_urlencoded::byte_serialize(value.as_bytes()).collect()
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
 use holdfast_machine::State;
 use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
@@ -17,6 +19,11 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// Part of the caller's time that is kept for the answer's way back, so that the caller learns
 /// what the node knows instead of running into its own deadline.
 const RETURN_SHARE: u32 = 20;
+
+/// Whether a request with these headers is a call of gRPC.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
 
 /// Until when the node works on a call.
 pub(crate) fn deadline(metadata: &MetadataMap) -> Instant {

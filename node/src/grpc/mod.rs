@@ -11,7 +11,7 @@ pub(crate) mod door;
 mod download;
 mod export;
 mod feed;
-mod header;
+pub(crate) mod header;
 mod health;
 pub(crate) mod join;
 mod locks;

@@ -15,6 +15,7 @@ use axum::middleware::{self, Next};
 use axum::routing::get;
 use tonic::service::Routes;
 
+use crate::grpc::header::is_grpc;
 use crate::grpc::waiting::Waiting;
 use crate::metrics::Metrics;
 use crate::node::Node;
@@ -107,7 +108,7 @@ async fn metrics(State(pages): State<Pages>) -> Response<Body> {
 }
 
 async fn only_get(request: Request) -> Response<Body> {
-    if is_grpc(&request) {
+    if is_grpc(request.headers()) {
         return nowhere(request).await;
     }
     let text = "use GET to read this page\n".to_owned();
@@ -116,18 +117,13 @@ async fn only_get(request: Request) -> Response<Body> {
 
 /// Neither a service nor a page.
 async fn nowhere(request: Request) -> Response<Body> {
-    if is_grpc(&request) {
+    if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("unknown method").into_http();
     }
     let text =
         "not found; this port serves gRPC, /v1, a status page at /, /livez, /readyz and /metrics\n"
             .to_owned();
     page(StatusCode::NOT_FOUND, TEXT, text)
-}
-
-fn is_grpc(request: &Request) -> bool {
-    let kind = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    kind.is_some_and(|kind| kind.starts_with(b"application/grpc"))
 }
 
 fn page(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {

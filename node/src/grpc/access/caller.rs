@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 
 use super::link::{self, Link, Pass, Proof};
 use crate::grpc::Calls;
+use crate::grpc::header::is_grpc;
 use crate::grpc::status::to_stranger;
 use crate::node::Node;
 use crate::security::tokens;
@@ -187,10 +188,7 @@ pub(super) fn unknown_token() -> Status {
 }
 
 fn refusal(headers: &HeaderMap, status: Status) -> Response {
-    if headers
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-    {
+    if is_grpc(headers) {
         return status.into_http();
     }
     let code = if status.code() == Code::PermissionDenied {

@@ -23,6 +23,7 @@ use tonic::{Code, Status};
 use super::access::caller;
 use super::access::link::Link;
 use super::door::{Door, locked};
+use super::header::is_grpc;
 use super::status::to_stranger;
 use crate::audit;
 use crate::runtime::{self, Instant};
@@ -106,7 +107,6 @@ impl Waiting {
 }
 
 async fn answer(State(waiting): State<Arc<Waiting>>, request: Request, next: Next) -> Response {
-    let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
     match request.uri().path() {
         "/livez" => next.run(request).await,
         INIT => match check_admin(&waiting.seed, &request) {
@@ -115,9 +115,7 @@ async fn answer(State(waiting): State<Arc<Waiting>>, request: Request, next: Nex
         },
         // The caller repeats this in its own explanation, which would otherwise grow with each round.
         JOIN => unavailable("it has no cluster either").into_http(),
-        _ if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) => {
-            waiting.unavailable().into_http()
-        }
+        _ if is_grpc(request.headers()) => waiting.unavailable().into_http(),
         _ => {
             let text = format!("not ready: {}\n", locked(&waiting.why));
             let mut page = (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
