@@ -42,6 +42,8 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
         sources.unset_master(source).await?;
         sources.set_master(source, masters.find_id(name).await?).await?;
     }
+    // Perhaps only the leader has seen it, and has yet to tell the others.
+    agreed(&cluster, "a node has joined", |it| matches!(it, What::Joined(_))).await?;
     let leader = cluster.leader().await?;
     let (id, term) = (leader as u64 + 1, cluster.status(leader).await?.header.term);
     cluster.kill(leader);
