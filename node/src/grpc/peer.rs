@@ -216,7 +216,7 @@ impl Peer for PeerCalls {
             });
         let applied = Arc::clone(&node.inbox.applied);
         let answers = node.inbox.append(requests).map(move |answer| {
-            Ok(convert::appended_to_wire(answer.map_err(failed)?, applied.watches() > 0))
+            Ok(convert::appended_to_wire(answer.map_err(failed)?, applied.wants_notices()))
         });
         Ok(Response::new(Box::pin(answers)))
     }

@@ -14,7 +14,7 @@
 //!   O(1), made on demand, and never kept between transfers.
 
 use std::io;
-use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use futures::{Stream, StreamExt as _};
 use holdfast_machine::{Change, Fault, LogPosition, Payload, State};
@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 use super::codec;
 use super::history::History;
 use super::image::Image;
+use super::notices::Interest;
 use super::types::{
     Entry, LogId, Membership, Replies, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -49,6 +50,7 @@ pub(crate) struct Applied {
     state: RwLock<State>,
     index: watch::Sender<u64>,
     history: RwLock<History>,
+    interest: Mutex<Interest>,
     digests: Mutex<Vec<(u64, [u8; 32])>>,
     pins: Pins,
     #[cfg(not(feature = "sim"))]
@@ -110,6 +112,15 @@ impl Applied {
         self.history().watches()
     }
 
+    /// Whether the leader should tell this node of each commit at once, for its watches.
+    pub(crate) fn wants_notices(&self) -> bool {
+        self.watches() > 0 && self.interest().wants_notices(runtime::now())
+    }
+
+    fn interest(&self) -> MutexGuard<'_, Interest> {
+        self.interest.lock().expect("no code panics while it holds this lock")
+    }
+
     /// Ends everybody's watching.
     pub(crate) fn end_watches(&self) {
         self.history_mut().end().wake();
@@ -117,6 +128,7 @@ impl Applied {
 
     fn publish(&self, state: State, changes: Vec<Change>) {
         let marked = self.history_mut().append(changes, state.header().revision);
+        self.interest().note_applied(runtime::now(), !marked.is_empty());
         self.publish_behind_history(state, marked);
     }
 
@@ -170,6 +182,7 @@ impl StateMachine {
         let applied = Applied {
             history: RwLock::new(History::new(state.header().revision)),
             state: RwLock::new(state),
+            interest: Mutex::default(),
             index,
             digests: Mutex::new(Vec::new()),
             pins: store.pins().clone(),

@@ -2,7 +2,7 @@
 //!
 //! openraft tells them by an append without entries whenever nothing else is to be sent: 4 of the 9
 //! messages of a lone write. The next entry says the same and more, so such a notice waits for one,
-//! unless a read at a follower waits for the notice, or the follower has watches.
+//! unless a read at a follower waits for the notice, or the follower's watches do ([`Interest`]).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,10 +11,14 @@ use futures::{Stream, StreamExt as _, stream};
 use openraft::raft::AppendEntriesRequest;
 
 use super::types::TypeConfig;
-use crate::runtime::{self, watch};
+use crate::runtime::{self, Instant, watch};
 
-/// How long a notice waits at most. By so much a follower's state may be older than it need be.
-const WAIT_MAX: Duration = Duration::from_millis(5);
+/// How long a notice waits at most: longer than a near client needs to send its next write.
+const WAIT_MAX: Duration = Duration::from_millis(1);
+/// A longer time without an entry ends a burst.
+const BURST_GAP_MAX: Duration = Duration::from_millis(10);
+/// After so many entries of a burst that concern no watch, the next one is unlikely to.
+const UNWATCHED_MAX: u32 = 32;
 
 /// What followers wait for.
 pub(crate) struct Notices(watch::Sender<Awaited>);
@@ -82,6 +86,30 @@ impl Notices {
     }
 }
 
+/// Whether a follower's watches need a notice of each commit. They do not during a long burst of other writes.
+#[derive(Default)]
+pub(crate) struct Interest {
+    applied_at: Option<Instant>,
+    /// How many entries in a row of this burst concerned no watch.
+    unwatched: u32,
+}
+
+impl Interest {
+    pub(crate) fn note_applied(&mut self, now: Instant, is_watched: bool) {
+        let continues = !is_watched && self.is_in_burst(now);
+        self.unwatched = if continues { self.unwatched.saturating_add(1) } else { 0 };
+        self.applied_at = Some(now);
+    }
+
+    pub(crate) fn wants_notices(&self, now: Instant) -> bool {
+        self.unwatched < UNWATCHED_MAX || !self.is_in_burst(now)
+    }
+
+    fn is_in_burst(&self, now: Instant) -> bool {
+        self.applied_at.is_some_and(|at| now <= at + BURST_GAP_MAX)
+    }
+}
+
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use futures::FutureExt as _;
@@ -101,6 +129,21 @@ mod tests {
             leader_commit: Some(id(commit)),
             entries: entry.map(|index| Entry::new_blank(id(index))).into_iter().collect(),
         }
+    }
+
+    #[test]
+    fn watches_want_notices_except_in_a_long_burst_of_other_writes() {
+        let (mut interest, now) = (Interest::default(), runtime::now());
+        (0..1000).for_each(|_| interest.note_applied(now, true));
+        for _ in 0..UNWATCHED_MAX {
+            assert!(interest.wants_notices(now));
+            interest.note_applied(now, false);
+        }
+        assert!(!interest.wants_notices(now + BURST_GAP_MAX));
+        let after_a_pause = now + 2 * BURST_GAP_MAX;
+        assert!(interest.wants_notices(after_a_pause));
+        interest.note_applied(after_a_pause, false);
+        assert!(interest.wants_notices(after_a_pause), "a new burst counts from zero");
     }
 
     #[tokio::test]

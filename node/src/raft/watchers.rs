@@ -175,6 +175,10 @@ impl Watchers {
 }
 
 impl Marked {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Wakes them.
     pub(crate) fn wake(self) {
         self.0.iter().for_each(|watcher| watcher.wake.notify_one());
