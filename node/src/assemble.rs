@@ -304,7 +304,7 @@ fn background(node: &Arc<Node>) {
                 return;
             }
             // They change with every tick and entry, and this is looked for once in a node's life.
-            runtime::sleep(FAILURE_WATCH_PAUSE).await;
+            runtime::next_period(FAILURE_WATCH_PAUSE).await;
         }
     });
 }

@@ -33,7 +33,7 @@ enum Verdict {
 /// Compares for ever; returns when this node's state is wrong, with what was seen.
 pub(crate) async fn watch(node: Arc<Node>) -> String {
     loop {
-        runtime::sleep(COMPARE_EVERY).await;
+        runtime::next_period(COMPARE_EVERY).await;
         let Some((index, own, others)) = collect(&node).await else { continue };
         let voters = node.raft.voter_ids().count();
         match judge(own, &others, voters) {

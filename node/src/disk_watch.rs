@@ -43,14 +43,10 @@ pub(crate) async fn watch(node: Arc<Node>) {
         lead.mark_unchanged();
         look_at_disks(&node).await;
         (quota, refused) = look_at_quota(&node, quota, refused);
-        let early = async {
-            runtime::select! {
-                changed = lead.changed() => changed.is_ok(),
-                () = node.quota.look_is_due() => true,
-            }
-        };
-        if runtime::until(runtime::now() + LOOK_EVERY, early).await == Some(false) {
-            return;
+        runtime::select! {
+            changed = lead.changed() => if changed.is_err() { return },
+            () = node.quota.look_is_due() => {}
+            () = runtime::next_period(LOOK_EVERY) => {}
         }
     }
 }
@@ -69,7 +65,7 @@ async fn keep_ballast(dir: DataDir) {
                 return;
             }
         }
-        runtime::sleep(LOOK_EVERY).await;
+        runtime::next_period(LOOK_EVERY).await;
     }
 }
 

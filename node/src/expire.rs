@@ -23,6 +23,8 @@ const UNSTAMPED_MS_MIN: u64 = 50;
 const STAMPED_PARTS: u64 = 8;
 /// The shortest pause between two ticks: what is due beyond one entry's bound goes in steps.
 const TICK_PAUSE: Duration = Duration::from_millis(2);
+/// The shortest pause between two searches for the next deadline, however fast entries come.
+const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// Runs for the node's life; idle unless this node leads.
 pub(crate) async fn run(raft: Raft, applied: Arc<Applied>, mut lead: watch::Receiver<Lead>) {
@@ -51,13 +53,17 @@ async fn tick(raft: &Raft, applied: &Applied, epoch: &Epoch) {
     loop {
         applied_index.borrow_and_update();
         let wait = time_to_tick(applied, epoch, began_ms);
+        let next_entry = async {
+            runtime::sleep(SEARCH_PAUSE).await;
+            applied_index.changed().await
+        };
         runtime::select! {
             () = wait_for(wait) => {
                 Proposer::tick(raft, epoch).await;
                 runtime::sleep(TICK_PAUSE).await;
             }
             // A new entry may have set an earlier deadline, and has carried the clock itself.
-            changed = applied_index.changed() => if changed.is_err() { return },
+            changed = next_entry => if changed.is_err() { return },
         }
     }
 }

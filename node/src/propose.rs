@@ -197,6 +197,8 @@ impl Worker {
             };
             let permit = Arc::clone(&self.in_flight).acquire_owned().await;
             let permit = permit.expect("this semaphore is never closed");
+            // Requests that have reached the node, but not this queue, join the entry.
+            runtime::yield_now().await;
             let Leader::Me(epoch) = self.lead.borrow().leader.clone() else {
                 reject_all(first, &mut queue);
                 continue;

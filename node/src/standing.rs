@@ -147,7 +147,7 @@ pub(crate) fn describe(node: &Node) -> peer::Standing {
 pub(crate) async fn remember(roster: Arc<Roster>) {
     let mut has_failed = false;
     loop {
-        runtime::sleep(REMEMBER_EVERY).await;
+        runtime::next_period(REMEMBER_EVERY).await;
         let roster = Arc::clone(&roster);
         let saved = runtime::blocking(move || roster.save_logs()).await;
         if !std::mem::replace(&mut has_failed, saved.is_err())

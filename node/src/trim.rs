@@ -51,7 +51,7 @@ pub(crate) async fn watch(
     let mut asked = 0;
     loop {
         let is_low = quota.space().is_some_and(|disk| disk.is_low);
-        runtime::sleep(if is_low { LOOK_EVERY_LOW } else { LOOK_EVERY }).await;
+        runtime::next_period(if is_low { LOOK_EVERY_LOW } else { LOOK_EVERY }).await;
         let metrics = metrics.borrow_watched().clone();
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let snapshot = index(metrics.snapshot);

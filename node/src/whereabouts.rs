@@ -15,7 +15,7 @@ use crate::runtime;
 use crate::standing::{self, Unfit};
 
 /// Pause between two looks at what is recorded, and two rounds of looking for the others.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Something to be told.
 pub(crate) struct News {
@@ -33,7 +33,7 @@ pub(crate) struct News {
 pub(crate) async fn news(node: &Node, client: &str, peer: &str) -> Result<News, Unfit> {
     let own = node.peers.own().node_id;
     loop {
-        runtime::sleep(LOOK_EVERY).await;
+        runtime::next_period(LOOK_EVERY).await;
         if let Some(successor) = node.peers.roster().successor.get() {
             return Err(Unfit::Replaced(successor.clone()));
         }

@@ -26,7 +26,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let members = node.other_members().into_iter();
         visits.extend(members.filter(|id| visited.insert(*id)).map(|id| visit(&node, id)));
         if visits.is_empty() {
-            runtime::sleep(ASK_EVERY).await;
+            runtime::next_period(ASK_EVERY).await;
         } else if let Some(Some(id)) =
             runtime::until(runtime::now() + ASK_EVERY, visits.next()).await
         {
@@ -38,7 +38,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 async fn visit(node: &Node, id: u64) -> u64 {
     let has_answered = ask(node, id).await;
-    runtime::sleep(if has_answered { ASK_EVERY } else { ASK_AGAIN_EVERY }).await;
+    runtime::next_period(if has_answered { ASK_EVERY } else { ASK_AGAIN_EVERY }).await;
     if node.peers.roster().member(id).is_none() {
         node.peers.roster().distances.forget(id);
     }

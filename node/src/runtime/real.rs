@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 pub(crate) use openraft_rt_tokio::TokioRuntime as Base;
@@ -9,7 +10,7 @@ pub(crate) use tokio::select;
 use tokio::sync::oneshot;
 pub(crate) use tokio::sync::watch;
 use tokio::task::JoinError;
-pub(crate) use tokio::task::JoinHandle;
+pub(crate) use tokio::task::{JoinHandle, yield_now};
 pub(crate) use tokio::time::Instant;
 
 /// The niceness of background work: a tenth of the weight of other threads; see sched(7).
@@ -68,6 +69,19 @@ pub(crate) async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
+/// Sleeps for about `period`: between half of it and one and a half. It ends at a multiple of `period`, so that the
+/// periodic tasks of an idle node share one wake-up.
+pub(crate) async fn next_period(period: Duration) {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(now);
+    tokio::time::sleep_until(*ORIGIN + period_end(ORIGIN.elapsed(), period)).await;
+}
+
+/// The first multiple of `period` that is at least half a period after `elapsed`.
+fn period_end(elapsed: Duration, period: Duration) -> Duration {
+    let earliest = elapsed + period / 2;
+    Duration::from_nanos_u128(earliest.as_nanos().next_multiple_of(period.as_nanos()))
+}
+
 /// The future's result, or `None` once the deadline has passed.
 pub(crate) async fn until<F: Future>(deadline: Instant, future: F) -> Option<F::Output> {
     tokio::time::timeout_at(deadline, future).await.ok()
@@ -97,6 +111,13 @@ mod tests {
     }
 
     // A node that had stopped in order ended with exit code 70.
+    #[test]
+    fn periods_end_together_and_never_at_once() {
+        let ms = Duration::from_millis;
+        let ends = [1000, 1001, 1125, 1126].map(|elapsed| period_end(ms(elapsed), ms(250)));
+        assert_eq!(ends, [1250, 1250, 1250, 1500].map(ms));
+    }
+
     #[test]
     fn blocking_work_that_comes_after_the_shutdown_is_no_panic() {
         let runtime = runtime();

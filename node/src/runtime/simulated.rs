@@ -70,6 +70,24 @@ pub(crate) async fn sleep(duration: Duration) {
     Base::sleep(duration).await;
 }
 
+/// Keeps the task's own phase, so that runs vary more.
+pub(crate) async fn next_period(period: Duration) {
+    sleep(period).await;
+}
+
+/// Lets the other tasks that are ready run first.
+pub(crate) async fn yield_now() {
+    let mut has_yielded = false;
+    let poll = |cx: &mut Context<'_>| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    };
+    std::future::poll_fn(poll).await;
+}
+
 /// The future's result, or `None` once the deadline has passed.
 pub(crate) async fn until<F: Future>(deadline: Instant, future: F) -> Option<F::Output> {
     let sleep = Base::sleep_until(deadline);

@@ -16,6 +16,8 @@ use crate::{audit, runtime};
 
 /// How often the state is checked, and so how long a removed caller's streams can go on.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// How often an idle node in plain text checks whether a secured peer has called it.
+const PLAIN_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -36,8 +38,10 @@ pub(super) fn begin(node: &Node, members: &BTreeMap<u64, Member>) -> Result<(), 
 /// Runs for the node's life.
 pub(super) async fn follow(node: Arc<Node>, links: Links) {
     let mut was_secured = node.peers.security().is_secured();
+    let mut applied = node.applied.watch();
     loop {
         runtime::sleep(CHECK_EVERY).await;
+        applied.borrow_and_update();
         let mut followed = take_over(&node);
         if node.peers.security().is_secured() {
             links.sweep(&node);
@@ -48,6 +52,12 @@ pub(super) async fn follow(node: Arc<Node>, links: Links) {
         }
         if let Err(error) = followed {
             return node.stop_for(format!("secure this node: {error}"));
+        }
+        if !was_secured {
+            runtime::select! {
+                changed = applied.changed() => if changed.is_err() { return },
+                () = runtime::next_period(PLAIN_CHECK_EVERY) => {}
+            }
         }
     }
 }

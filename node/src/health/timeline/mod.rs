@@ -77,7 +77,7 @@ impl Timeline {
     async fn store_changes(self) {
         let mut seen = 0;
         loop {
-            runtime::sleep(PAUSE).await;
+            runtime::next_period(PAUSE).await;
             let version = self.node.applied.events.version();
             if std::mem::replace(&mut seen, version) != version {
                 let writer = self.clone();
@@ -110,7 +110,7 @@ async fn observe(node: Arc<Node>) {
         runtime::select! {
             changed = lead.changed() => if changed.is_err() { return },
             changed = members.changed() => if changed.is_err() { return },
-            () = runtime::sleep(PAUSE) => {}
+            () = runtime::next_period(PAUSE) => {}
         }
     }
 }
@@ -134,6 +134,6 @@ async fn exchange(node: Arc<Node>) {
         };
         let answers = futures::future::join_all(members.into_iter().map(tell)).await;
         told.extend(answers.into_iter().flatten());
-        runtime::sleep(PAUSE).await;
+        runtime::next_period(PAUSE).await;
     }
 }
