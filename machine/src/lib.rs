@@ -24,15 +24,13 @@
 //! - The limits in [`limits`] are checked by apply, not only before it: they are part of the function, and
 //!   a changed limit needs a new feature [`level`].
 //!
-//! # Map
+//! # Rooms
 //!
-//! | room | holds |
-//! |---|---|
-//! | `ground` | typed tables over the one map, their encoding, the header, bounds, refusals and faults. It knows no connector |
-//! | `connectors` | what requests do: `values` (object state), `ownership` (masters, leases, change sources), `objects`, `stm` |
-//! | `apply` | [`Entry`] and the list of connectors, apply, sessions, and what the leader decides before it proposes |
+//! Each room imports only those below it, which `cluster-tests/tests/imports.rs` checks.
 //!
-//! Each room imports only those above it in this table, and `scripts/check-imports` proves it.
+//! 1. `apply`: [`Entry`] and the list of connectors, apply, sessions, and what the leader decides before it proposes
+//! 2. `connectors`: what requests do to object state, leases, change sources, locks, objects and variables
+//! 3. `ground`: typed tables over the one map, their encoding, the header, limits, refusals and faults
 //!
 //! # What it leaves out
 //!
