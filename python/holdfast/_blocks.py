@@ -70,7 +70,7 @@ class Blocks:
         return task.hand_over(lambda: self._left(was_live=was_live, is_failing=is_failing))
 
     async def own(self, changesource_id: int) -> Fence:
-        """Begins an ``owning`` block: waits in line for a change source.
+        """Begins an ``owning`` block: waits in the queue for a change source.
 
         Raises:
             RuntimeError: another block of this lease has it, and would release it under this one.

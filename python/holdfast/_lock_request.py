@@ -46,7 +46,7 @@ class Request:
     grace: float = 0.0
     wait: float | None = None
     first: bool = False
-    """Whether to wait at the head of the line, for work that a holder of the lock waits for."""
+    """Whether to wait at the head of the queue, for work that a holder of the lock waits for."""
 
     def __post_init__(self) -> None:
         arguments.check("name", self.name, "str | bytes")

@@ -1,11 +1,11 @@
 """A lock object: threads or tasks take turns, and each turn holds the cluster's lock.
 
 Invariants:
-- The object has at most one grant, and at most one caller in the cluster's line. Its other callers
+- The object has at most one grant, and at most one caller in the cluster's queue. Its other callers
   wait here, first come, first served.
 - A turn lasts until the program releases it, also if the grant is lost meanwhile. So the blocks of
   one object never overlap.
-- A forked child starts with an empty line, and never frees its parent's grant.
+- A forked child starts with an empty queue, and never frees its parent's grant.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class NamedLock:
         self.request = request
         self.turn: Turn | None = None
         """The last turn that got the lock."""
-        self._line = _Line()
+        self._queue = _Queue()
 
     def __reduce__(self) -> tuple[type[NamedLock], tuple[Locks, Request]]:
         return NamedLock, (self._locks, self.request)
@@ -83,12 +83,12 @@ class NamedLock:
 
     async def _acquire(self, seconds: float | None, user: int) -> Turn:
         until = boottime.now() + (math.inf if seconds is None else seconds)
-        if self._line.pid != os.getpid():
-            self._line = _Line()
-        line, place = self._line, task.Signal[bool]()
-        line.places.append(place)
+        if self._queue.pid != os.getpid():
+            self._queue = _Queue()
+        queue, place = self._queue, task.Signal[bool]()
+        queue.places.append(place)
         try:
-            if line.places[0] is not place and not await place.wait(seconds):
+            if queue.places[0] is not place and not await place.wait(seconds):
                 raise LockTaken(self.request.name)
             last = self.turn
             if last is not None and not last.is_inherited:
@@ -97,26 +97,26 @@ class NamedLock:
                     await last.freed()
             held = await self._locks.hold_as(replace(self.request, wait=until - boottime.now()))
         except BaseException:
-            line.leave(place)
+            queue.leave(place)
             raise
         held.lease.user = user
-        self.turn = Turn(held, line, place)
+        self.turn = Turn(held, queue, place)
         return self.turn
 
 
 class Turn:
     """One grant of a lock object, from its acquire to its release."""
 
-    def __init__(self, held: HeldLock, line: _Line, place: task.Signal[bool]) -> None:
+    def __init__(self, held: HeldLock, queue: _Queue, place: task.Signal[bool]) -> None:
         self.held = held
         self.is_over = False
-        self._line = line
+        self._queue = queue
         self._place = place
 
     @property
     def is_inherited(self) -> bool:
         """Whether this process is a forked child of the one that acquired it."""
-        return self._line.pid != os.getpid()
+        return self._queue.pid != os.getpid()
 
     def give_up(self) -> bool:
         """Ends it without waiting, if it is not over; returns whether the lock was still held."""
@@ -142,10 +142,10 @@ class Turn:
 
     async def _pass_on(self) -> None:
         self.is_over = True
-        self._line.leave(self._place)
+        self._queue.leave(self._place)
 
 
-class _Line:
+class _Queue:
     """The callers of one object in one process. On the package's thread only."""
 
     def __init__(self) -> None:

@@ -233,7 +233,7 @@ class LeaseHolder(LeaseFacade):
     async def await_claim(self, changesource_id: int) -> Fence:
         """See ``holdfast.lease.LeaseHolder.await_claim``."""
         claiming = self._core.await_claim(changesource_id)
-        return await _or_undone(claiming, lambda _: self._core.leave_line(changesource_id))
+        return await _or_undone(claiming, lambda _: self._core.leave_queue(changesource_id))
 
     async def lost(self) -> Loss:
         """Waits until the lease is lost, and returns why."""
@@ -241,7 +241,7 @@ class LeaseHolder(LeaseFacade):
 
     @contextlib.asynccontextmanager
     async def owning(self, changesource_id: int) -> AsyncIterator[Fence]:
-        """Waits in line for a change source, and releases it at the end of the ``with`` block.
+        """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
 
         Raises:
             LeaseLost: the lease was lost before or during the call; or in the block, unseen.
@@ -296,7 +296,7 @@ class NamedLock(NamedLockFacade):
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """Waits for the lock; returns False if it was not free in time.
 
-        Cancelling leaves the line, and frees the lock if it was granted at the same moment.
+        Cancelling leaves the queue, and frees the lock if it was granted at the same moment.
 
         Args:
             blocking: False asks once, and does not wait.

@@ -68,7 +68,7 @@ AnyFence = Union[Fence, LockFence]
 
 @dataclass(frozen=True)
 class Waiting:
-    """The change source is owned; the lease waits in line for it."""
+    """The change source is owned; the lease waits in the queue for it."""
 
     ahead: int
     """The number of leases ahead of this one."""
@@ -171,14 +171,14 @@ class ChangeSources:
         return (await self._context.write(calls.RELEASE, request)).released
 
     async def await_claim(self, lease_id: int, changesource_id: int) -> Fence | Waiting:
-        """Claims a change source under a lease, or puts the lease in line for it.
+        """Claims a change source under a lease, or puts the lease in the queue for it.
 
         Repeating the call keeps the place. Returns at once: a later grant appears in a watch.
         ``LeaseHolder.await_claim`` does both.
 
         Raises:
             LeaseLost: the lease has ended.
-            LimitReached: the line is full, or the lease waits in too many lines.
+            LimitReached: the queue is full, or the lease waits in too many queues.
         """
         request = changesources_pb2.AwaitClaimRequest(
             namespace=self._context.namespace, changesource_id=changesource_id, lease_id=lease_id
@@ -192,7 +192,7 @@ class ChangeSources:
         raise malformed("AwaitClaim", Header.of(asked.header))
 
     async def stop_awaiting(self, lease_id: int, changesource_id: int) -> bool:
-        """Leaves the line; returns whether the lease was in it. An existing claim stays."""
+        """Leaves the queue; returns whether the lease was in it. An existing claim stays."""
         request = changesources_pb2.StopAwaitingRequest(
             namespace=self._context.namespace, changesource_id=changesource_id, lease_id=lease_id
         )

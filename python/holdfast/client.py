@@ -186,11 +186,11 @@ class LeaseHolder(LeaseFacade):
     def await_claim(self, changesource_id: int) -> Fence:
         """See ``holdfast.lease.LeaseHolder.await_claim``."""
         claiming = partial(self._core.await_claim, changesource_id)
-        return waiting.run(claiming, lambda _: self._core.leave_line(changesource_id))
+        return waiting.run(claiming, lambda _: self._core.leave_queue(changesource_id))
 
     @contextlib.contextmanager
     def owning(self, changesource_id: int) -> Iterator[Fence]:
-        """Waits in line for a change source, and releases it at the end of the ``with`` block.
+        """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
 
         Raises:
             LeaseLost: the lease was lost before or during the call; or in the block, unseen.

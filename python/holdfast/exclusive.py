@@ -1,9 +1,9 @@
 """Creating a value with a callback that only one caller in the cluster runs at a time.
 
-The model: a caller asks for the right to create. It is told the value, or has the right, or stands
-in line; then it watches the key, and is told the value when there is one, or that it is its turn.
-Whoever has the right runs the callback, renews the right meanwhile, and writes what the callback
-made under the right's token. If it dies, the cluster gives the right to the next in line.
+The model: a caller asks for the right to create. It is told the value, or has the right, or waits
+in the queue; then it watches the key, and is told the value when there is one, or that it is its
+turn. The holder of the right runs the callback, renews the right meanwhile, and writes what the
+callback made under the right's token. If it dies, the cluster gives the right to the next waiter.
 
 Invariants:
 - The callback runs only with the right, which is counted as a lease is (``life``): from before the
@@ -126,7 +126,7 @@ class Key:
         return _told(response)
 
     async def abandon(self, token: int) -> None:
-        """Gives up the right, or the place in line; left alone, it runs out."""
+        """Gives up the right, or the place in the queue; left alone, it runs out."""
         request = state_pb2.AbandonCreatingRequest(
             namespace=self.context.namespace,
             object_id=self.object_id,
@@ -155,7 +155,7 @@ class Tenure:
         self._renewals.cancel()
 
     async def give_up(self) -> None:
-        """Lets the next in line have the right.
+        """Lets the next waiter have the right.
 
         Here and not behind the caller's back: a program may end with this.
         """
@@ -193,10 +193,10 @@ async def wait_for_right(key: Key, ttl: float, wait: float) -> Found | Tenure:
         NotApplied: neither was available in time. No callback was run.
     """
     while True:
-        # An endless wait takes a new place in line each hour.
+        # An endless wait takes a new place in the queue each hour.
         caller = _Caller(key, ttl, Deadline(_WAIT_MAX if wait == math.inf else wait))
         try:
-            outcome = await caller.stand_in_line(is_waiting=wait > 0)
+            outcome = await caller.wait_in_queue(is_waiting=wait > 0)
         except (OutcomeUnknown, Unavailable) as error:
             raise NotApplied(error.summary, error.attempts, error.header) from error
         finally:
@@ -214,11 +214,11 @@ class _Caller:
         self._key = key
         self._ttl = ttl
         self._deadline = deadline
-        # Its place in line, to be given up if it goes away.
+        # Its place in the queue, to be given up if it goes away.
         self._token: int | None = None
         self._watch: Watch | None = None
 
-    async def stand_in_line(self, *, is_waiting: bool) -> Found | Tenure | None:
+    async def wait_in_queue(self, *, is_waiting: bool) -> Found | Tenure | None:
         """The value or the right; None if there was neither for too long.
 
         A caller that does not wait asks once, with the time of any other call.

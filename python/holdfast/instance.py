@@ -129,7 +129,7 @@ def from_file_on(path: str, machine: str) -> Instance:
             lock.release()
             return Instance(secrets.token_bytes(SECRET_BYTES), Origin.UNLOCKED)
         place = _Place.of(lock.descriptor, machine)
-        # Whoever had the lock before may have put another file in this one's place.
+        # The previous holder of the lock may have replaced this file.
         if not place.is_at(path):
             lock.release()
             continue

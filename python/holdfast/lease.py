@@ -9,11 +9,11 @@ by a signal meanwhile. So it counts the lease by itself, and earlier:
 - and for a lease with a grace also from its connection's last sign of life (``attach``).
 
 Invariants:
-- Once the clock has reached the end so counted the lease is lost for good: whoever looks first (a
+- Once the clock has reached the end so counted the lease is lost for good: the first to check (a
   caller, the renewals, a reply that comes in) compares the clock before anything else, and the loss
   is never taken back. A late reply revives nothing.
 - No renewal is sent for a lease that was reported lost.
-- :attr:`LeaseHolder.is_live` is exact. Whoever is told of the loss is told by a timer, which stands
+- :attr:`LeaseHolder.is_live` is exact. Callbacks learn of the loss from a timer, which stands
   still while the machine is suspended and may be late on a busy one: it looks at the clock at least
   every 100 ms. Whatever must not happen without the lease is to check first.
 - A lease is its process's: in a child that was forked it counts as lost.
@@ -37,7 +37,7 @@ from holdfast._engine.attach import Renewals, Span
 from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._engine.task import wait
-from holdfast._line import stand_in_line
+from holdfast._queue import wait_in_queue
 from holdfast.changesources import ChangeSources, Fence
 from holdfast.errors import (
     Applied,
@@ -95,8 +95,8 @@ class LeaseHolder:
         """0.0: none."""
         self.life = life
         self.instance: Instance | None = None
-        """The master's. Kept, and so kept from others, for as long as the lease is held: whoever
-        shows the secret ends this lease at once, without our noticing before the next renewal."""
+        """The master's. It stays locked while the lease is held: another process with the
+        secret could end this lease, and this holder would not notice until its next renewal."""
         self._span = Span.FULL
         self._asked: task.Signal[bool] = task.Signal()
         self.renewals = Renewals()
@@ -272,17 +272,17 @@ class LeaseHolder:
         return await self.guard(sources.claim(self.lease.id, changesource_id))
 
     async def await_claim(self, changesource_id: int) -> Fence:
-        """Waits in line for a change source, first come, first served, and claims it.
+        """Waits in the queue for a change source, first come, first served, and claims it.
 
         Waits as long as the lease is live, even while no node can be reached or the cluster has no
-        leader. Cancelling leaves the line, and releases the change source if it was granted at the
+        leader. Cancelling leaves the queue, and releases the change source if it was granted at the
         same moment. So do not claim the same change source, or another one of its group, by other
         means in the meantime.
 
         Raises:
             LeaseLost: the lease is lost before or during the call.
             NotFound: the change source does not exist.
-            LimitReached: the line is full, or the lease waits in too many lines.
+            LimitReached: the queue is full, or the lease waits in too many queues.
         """
 
         async def ask() -> Fence | None:
@@ -296,15 +296,15 @@ class LeaseHolder:
             return None
 
         try:
-            return await stand_in_line(self, ChangeSourceFilter(changesource_id), ask, grant_in)
+            return await wait_in_queue(self, ChangeSourceFilter(changesource_id), ask, grant_in)
         except BaseException:
-            self.leave_line(changesource_id)
+            self.leave_queue(changesource_id)
             raise
 
-    def leave_line(self, changesource_id: int) -> None:
-        """Leaves the line in the background; releases the change source if it was granted."""
+    def leave_queue(self, changesource_id: int) -> None:
+        """Leaves the queue in the background; releases the change source if it was granted."""
         if self.is_live:
-            task.spawn(lambda: self._leave_line(changesource_id))
+            task.spawn(lambda: self._leave_queue(changesource_id))
 
     async def release(self, fence: Fence) -> bool:
         """Releases a claim if it is still held under this token; returns whether it was.
@@ -510,7 +510,7 @@ class LeaseHolder:
         """How long the lease lives from a renewal of this kind, in seconds."""
         return self.lease.ttl if span == Span.FULL else self.grace
 
-    async def _leave_line(self, changesource_id: int) -> None:
+    async def _leave_queue(self, changesource_id: int) -> None:
         sources = ChangeSources(self.context)
         try:
             if await sources.stop_awaiting(self.lease.id, changesource_id):

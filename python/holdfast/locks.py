@@ -1,7 +1,7 @@
 """Locks: names that one program, or a few, may hold at a time.
 
 The model: a lock that is held has a lease of its own, so that whatever ends the lease ends the
-lock, and the place in line. The holder learns of a loss in time; see ``holdfast.lease``.
+lock, and the place in the queue. The holder learns of a loss in time; see ``holdfast.lease``.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
 from holdfast._engine import arguments, boottime, task
-from holdfast._line import stand_in_line
 from holdfast._lock_request import UNLIMITED, Request, Slots
 from holdfast._named_lock import NamedLock
+from holdfast._queue import wait_in_queue
 from holdfast._wire import calls, locks_pb2
 from holdfast.changesources import LockFence
 from holdfast.errors import (
@@ -327,7 +327,7 @@ class Locks:
                 earlier, first = first, first or lease.lease.id
                 return await _hold_under(lease, request, earlier, until)
             except (LeaseLost, NotApplied, OutcomeUnknown) as error:
-                # Cut off or suspended for too long: back to its place in line, once a node answers.
+                # Cut off or suspended for too long: rejoin the queue once a node answers.
                 has_lost_a_lease |= isinstance(error, LeaseLost)
                 if not has_lost_a_lease or boottime.now() >= until:
                     raise
@@ -376,7 +376,7 @@ async def _ask(
 
 
 async def _await_grant(lease: LeaseHolder, request: Request, earlier: int) -> HeldLock:
-    """Waits for the turn of a lease that is in line."""
+    """Waits for the turn of a lease that is in the queue."""
     own = lease.lease.id
 
     async def grant_in(event: Event) -> HeldLock | None:
@@ -387,7 +387,7 @@ async def _await_grant(lease: LeaseHolder, request: Request, earlier: int) -> He
 
     # The id of a lease is the revision that opened it.
     what = LockFilter(request.name, own)
-    return await stand_in_line(
+    return await wait_in_queue(
         lease, what, lambda: _ask(lease, request, earlier), grant_in, asked_after=own
     )
 

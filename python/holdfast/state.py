@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 VALUE_BYTES_MAX = 1 << 20
 """Longest value, in bytes."""
 ROUNDS_AT_ONCE = 3
-"""The leader keeps the turn at a value for whoever has lost and comes back at once."""
+"""The leader keeps the turn at a value for a caller that has lost and retries at once."""
 _UPDATE_PAUSE_FIRST = 0.0005
 """Pause after a lost comparison in an update, in seconds; doubled up to 64 times this."""
 
@@ -292,7 +292,7 @@ class State:
             NotApplied: another caller was still creating the value after ``wait``, or no node was
                 reached.
             CreationLost: the right was lost before any value was written.
-            LimitReached: 1,000 callers are in line.
+            LimitReached: 1,000 callers are in the queue.
         """
         context = self._context.here()
         key = exclusive.Key(context, object_id, name)

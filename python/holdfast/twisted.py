@@ -50,7 +50,7 @@ Made = Union[bytes, "Deferred[bytes]"]
 
 
 def _on_reactor(function: Callable[..., object], *arguments: object) -> None:
-    # Here and not at the top: whoever imports it installs it.
+    # Imported late, because the import installs the default reactor.
     from twisted.internet import reactor
 
     reactor.callFromThread(function, *arguments)
@@ -229,7 +229,7 @@ class LeaseHolder(LeaseFacade):
     def await_claim(self, changesource_id: int) -> Deferred[Fence]:
         """See ``holdfast.lease.LeaseHolder.await_claim``."""
         claiming = self._core.await_claim(changesource_id)
-        return _or_undone(claiming, lambda _: self._core.leave_line(changesource_id))
+        return _or_undone(claiming, lambda _: self._core.leave_queue(changesource_id))
 
     def lost(self) -> Deferred[Loss | None]:
         """Fires with the reason when the lease is lost."""
@@ -267,7 +267,7 @@ class NamedLock(NamedLockFacade):
     def acquire(self) -> Deferred[NamedLock]:
         """Fires with this object when it has the lock.
 
-        Cancelling leaves the line, and frees the lock if it was granted at the same moment.
+        Cancelling leaves the queue, and frees the lock if it was granted at the same moment.
 
         Raises:
             LockTaken: the lock has a ``wait``, and was not free by then.

@@ -308,7 +308,7 @@ class Watch:
             stream.cancel()
             raise ForeignClusterError(f"belongs to cluster {header.cluster_id}")
         try:
-            await runtime.pool.unity.check(time.monotonic() - began)
+            await runtime.pool.endpoint_check.check(time.monotonic() - began)
         except Refused:
             stream.cancel()
             raise
@@ -347,5 +347,5 @@ def _home(
     revision = from_revision if from_revision != 1 else None
     if revision and pool.told is not None and not pool.told.reaches(revision):
         raise _replaced(f"the one of revision {revision}", pool.cluster)
-    homes = [pool.home_of(one, context.cluster) for one in filters]
+    homes = [pool.cluster_of(one, context.cluster) for one in filters]
     return next(filter(None, homes), pool.cluster if revision else None)

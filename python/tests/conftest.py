@@ -17,11 +17,7 @@ from tests.support.cluster import (  # noqa: F401 - fixtures
     pausable_cluster,
     three_nodes,
 )
-from tests.support.hidden import (  # noqa: F401 - fixtures
-    _shared_hidden_cluster,
-    electing_cluster,
-    hidden_cluster,
-)
+from tests.support.hidden import _shared_hidden_cluster, hidden_cluster  # noqa: F401 - fixtures
 from tests.support.patience import (  # noqa: F401 - fixtures
     _default_limits,
     early_last_copy,

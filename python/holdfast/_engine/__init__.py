@@ -2,10 +2,10 @@
 
 From the caller to the wire: ``context`` a client's cluster, namespace and time · ``engine`` reads,
 writes and streams, with what it has in a process in ``runtime`` · ``pending`` and ``session``
-writes under a number · ``copies`` one call on whichever node, by its deadline, ``hedge`` when it
+writes under a number · ``attempts`` one call on whichever node, by its deadline, ``hedge`` when it
 gets another copy · ``answer`` what a node said, ``details`` of it · ``pool`` and ``endpoint`` whom
-to ask, and which cluster that is, ``unity`` whether it is one, ``told`` which ids it has given the
-client · ``pipeline`` many calls on one stream, ``stream`` answers in parts · ``rpc`` gRPC on
+to ask, and which cluster that is, ``cluster_id`` whether it is one, ``told`` which ids it has given
+the client · ``pipeline`` many calls on one stream, ``stream`` answers in parts · ``rpc`` gRPC on
 ``http2``, with ``h2_client`` · ``loop`` the one thread that all of this runs on · ``task``
 coroutines on it · ``promise`` and ``waiting`` how other threads wait for them · ``ending`` what a
 close and the exit end · ``arguments`` errors for wrong types · ``life`` and ``attach`` leases as

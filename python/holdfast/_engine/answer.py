@@ -112,7 +112,7 @@ def raise_if_all_denied(denials: Mapping[str, AccessDenied | None]) -> None:
 
 
 def read(status: Status) -> Answer:
-    """Reads a status, from whoever made it: a node, or the connection on this side."""
+    """Reads a status, from a node or from the connection on this side."""
     if not status.is_sent:
         return Answer(Fate.NOT_SENT, status.message)
     info = details.error_info(status.details) if status.details else None

@@ -99,7 +99,7 @@ class Endpoint:
         """Why there never can be a connection, if so."""
         self.cluster = ""
         """The cluster that answered here last; empty until one has."""
-        self.home = ""
+        self.own_cluster = ""
         """The cluster that the client used when that last answered here."""
         self.connect_took = 0.0
         """Seconds that the last connection took to make; 0.0 before the first."""

@@ -74,7 +74,7 @@ class Fault:
 
 
 class Handler(Protocol):
-    """Whoever takes in what comes on a stream."""
+    """The receiver of a stream's data."""
 
     def on_headers(self, fields: list[tuple[bytes, bytes]]) -> None:
         """First the headers, and perhaps trailers behind the data."""
@@ -229,7 +229,7 @@ class Connection:
     def retire(self) -> None:
         """Closes it once nothing is on it any more; it takes no new streams."""
         with self._lock:
-            # Whoever waits for a free stream would wait for good.
+            # A call that waits for a free stream would wait forever.
             if self._unopened:
                 return
             self._is_draining = True
@@ -294,7 +294,7 @@ class Connection:
             self._loop.call_soon(self._look_out)
 
     def _close(self, stream: Stream) -> list[Callback]:
-        """Nothing more goes out on it; whoever waits for that is to be told."""
+        """It sends nothing more; a waiting sender must be woken."""
         stream.is_closed = True
         self._streams.pop(stream.id, None)
         taken = [sending.taken for sending in stream.sending if sending.taken is not None]

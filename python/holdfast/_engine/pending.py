@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Generic
 
 from holdfast._call import Req, Res
 from holdfast._engine import answer, task
-from holdfast._engine.copies import Run
+from holdfast._engine.attempts import Run
 from holdfast._engine.deadline import Deadline
 from holdfast.errors import Applied, HoldfastError, OutcomeUnknown, SessionExpired
 

@@ -186,7 +186,7 @@ class _Exchange:
                 for piped in ExchangeResponse.FromString(message).answers:
                     answer = self._pipeline.take(self, piped.id)
                     if answer is None:
-                        continue  # Whoever has given its call up does not listen.
+                        continue  # The caller has abandoned its call.
                     if piped.code == rpc.OK:
                         task.settle(answer, piped.message)
                     else:

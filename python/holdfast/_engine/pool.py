@@ -19,11 +19,11 @@ import logging
 from collections import deque
 from typing import TYPE_CHECKING
 
+from holdfast._engine.cluster_id import EndpointCheck
 from holdfast._engine.credential import Credential, unusable
 from holdfast._engine.endpoint import Endpoint
 from holdfast._engine.hedge import Latencies
 from holdfast._engine.told import Told, ids_of
-from holdfast._engine.unity import Unity
 from holdfast.errors import other_cluster
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class Pool:
         self._left: deque[str] = deque(maxlen=_LEFT_MAX)
         # Endpoints that answered for another cluster, and have not been complained about.
         self._strangers: list[Endpoint] = []
-        self.unity = Unity(self)
+        self.endpoint_check = EndpointCheck(self)
         if parent is not None:
             self.cluster, self.told, self._left = parent.cluster, parent.told, parent._left
         for address in addresses:
@@ -134,12 +134,12 @@ class Pool:
         """The endpoints that were not learned."""
         return [endpoint for endpoint in self._endpoints if not endpoint.is_learned]
 
-    def home(self) -> Endpoint | None:
+    def answered(self) -> Endpoint | None:
         """One at which the client's cluster has answered."""
         there = (one for one in self._endpoints if one.cluster and one.cluster == self.cluster)
         return next(there, None)
 
-    def leave_home(self) -> None:
+    def forget_cluster(self) -> None:
         """The next answer decides anew which cluster is the client's."""
         self.cluster = ""
 
@@ -152,7 +152,7 @@ class Pool:
         if header.cluster_id:
             if header.cluster_id != self.cluster:
                 self._take_in(source, header.cluster_id)
-            source.cluster = source.home = header.cluster_id
+            source.cluster = source.own_cluster = header.cluster_id
             if self._strangers:
                 self._complain()
         if has_answered:
@@ -180,7 +180,7 @@ class Pool:
         """Whether a call that is for this cluster alone can never be carried out."""
         return bool(cluster and self.cluster) and cluster != self.cluster
 
-    def home_of(self, request: Message, cluster: str | None = None) -> str | None:
+    def cluster_of(self, request: Message, cluster: str | None = None) -> str | None:
         """The only cluster that a request may go to; None: whichever the client talks to.
 
         That is ``cluster``, if given, and else the present one if the request carries ids.
@@ -245,7 +245,7 @@ class Pool:
         configured = [endpoint for endpoint in self._endpoints if not endpoint.is_learned]
         return (
             cluster not in self._left
-            and any(endpoint.home == self.cluster for endpoint in there)
+            and any(endpoint.own_cluster == self.cluster for endpoint in there)
             # Of the others the rest might be a quorum that is out of reach for a moment.
             and 2 * sum(endpoint in there for endpoint in configured) > len(configured)
             and all(endpoint in there or endpoint.is_avoided for endpoint in self._endpoints)
@@ -275,5 +275,5 @@ class Pool:
                 endpoint.close()
         added = Endpoint(self.loop, address, self._read_credential, is_learned=is_learned)
         if not is_learned:
-            added.home = self.cluster
+            added.own_cluster = self.cluster
         self._endpoints.append(added)

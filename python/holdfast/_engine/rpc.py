@@ -287,7 +287,7 @@ class Messages:
         return waiting
 
     def cancel(self) -> None:
-        """Ends it: whoever waits gets ``CancelledError``."""
+        """Ends it: a waiter gets ``CancelledError``."""
         if self.stream is not None:
             self.stream.cancel()
         waiting = self._waiting

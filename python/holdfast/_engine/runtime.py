@@ -9,9 +9,9 @@ import os
 import time
 from typing import TYPE_CHECKING, Callable, TypeVar
 
-from holdfast._engine import copies, loop, rpc, task
+from holdfast._engine import attempts, loop, rpc, task
 from holdfast._engine.answer import raise_if_all_denied
-from holdfast._engine.copies import Kind, Plan, Run
+from holdfast._engine.attempts import Kind, Plan, Run
 from holdfast._engine.ending import Ends
 from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.pending import Pending
@@ -93,8 +93,8 @@ class Runtime:
     ) -> Res:
         """Makes a call that may be repeated at will."""
         encoded = request.SerializeToString()
-        home = self.pool.home_of(request, cluster)
-        plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), home)
+        only_cluster = self.pool.cluster_of(request, cluster)
+        plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), only_cluster)
         return self.learn(await self._run(plan, deadline, reach_by))
 
     async def ask(
@@ -103,21 +103,21 @@ class Runtime:
         """Asks one node, once, whichever cluster it belongs to."""
         encoded = request.SerializeToString()
         plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), "")
-        return await copies.run_at(self.pool, plan, self.pool.at(address), deadline)
+        return await attempts.run_at(self.pool, plan, self.pool.at(address), deadline)
 
     async def write(
         self, call: Call[Req, Res], request: Req, deadline: Deadline, cluster: str | None = None
     ) -> Res:
         """Makes a write, exactly once."""
         while True:
-            home = self.pool.home_of(request, cluster)
+            only_cluster = self.pool.cluster_of(request, cluster)
             token_changes = self.pool.token_changes
-            pending = await self.begin(call, request, deadline, home)
+            pending = await self.begin(call, request, deadline, only_cluster)
             try:
                 return await pending.run(Run.ONLY, deadline)
             except OtherCluster:
                 # It certainly changed nothing in the cluster that is gone.
-                if home:
+                if only_cluster:
                     raise
             except SessionExpired:
                 # It certainly changed nothing in the session of a credential that was replaced.
@@ -151,7 +151,7 @@ class Runtime:
             return request.SerializeToString()
 
         plan = self._plan(call, Kind.WRITE, encode, request.ByteSize(), seq.session.cluster)
-        return self.learn(await copies.run(self.pool, plan, deadline, nth))
+        return self.learn(await attempts.run(self.pool, plan, deadline, nth))
 
     async def stream(
         self,
@@ -214,13 +214,13 @@ class Runtime:
 
     async def _run(self, plan: Plan[R], deadline: Deadline, reach_by: Deadline | None = None) -> R:
         """Makes a call that may be the first one: writes come behind that which opens a session."""
-        unity, began = self.pool.unity, time.monotonic()
+        endpoint_check, began = self.pool.endpoint_check, time.monotonic()
         try:
-            response = await copies.run(self.pool, plan, deadline, reach_by=reach_by)
+            response = await attempts.run(self.pool, plan, deadline, reach_by=reach_by)
         except Refused:
-            await unity.check(time.monotonic() - began)
+            await endpoint_check.check(time.monotonic() - began)
             raise
-        await unity.check(time.monotonic() - began)
+        await endpoint_check.check(time.monotonic() - began)
         return response
 
     def _check(self, cluster: str | None) -> None:

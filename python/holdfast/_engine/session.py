@@ -99,7 +99,7 @@ class Sessions:
             except TimeoutError:
                 raise NotApplied("not sent: cannot open a session in time") from None
             except HoldfastError as error:
-                # Whoever opened it may have had less time than is left here.
+                # The call that opened it may have had an earlier deadline.
                 if is_mine or deadline.has_passed():
                     raise before_sending(error) from None
 

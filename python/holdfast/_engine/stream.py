@@ -91,7 +91,7 @@ class Stream(Generic[Res]):
         return response
 
     def cancel(self) -> None:
-        """Ends it. Whoever waits gets ``CancelledError``."""
+        """Ends it. A waiter gets ``CancelledError``."""
         self._is_over = True
         # Never at once: the garbage collector may end a watch in the middle of a frame.
         if os.getpid() == self._runtime.pid:
@@ -172,7 +172,7 @@ class Exchange(Stream[Res], Generic[Req, Res]):
     def send(self, request: Req) -> Future[None]:
         """Hands a request over; done when the connection has taken it.
 
-        So whoever waits for that never queues more than the node takes.
+        So a sender that waits for it never queues more than the node takes.
 
         Raises:
             Unavailable: the stream has ended.

@@ -258,7 +258,7 @@ class Mailbox(Generic[T]):
         self._told: Future[None] | None = None
 
     def put(self, item: T) -> None:
-        """Adds a thing; whoever waits for it goes on, here."""
+        """Adds an item, and resumes its waiter on this thread."""
         self._items.append(item)
         told = self._told
         if told is not None:

@@ -8,7 +8,7 @@ The kind of an object decides where its state is:
   another name, as the pollers of pull requests do.
 - *All other* state is in the cluster, shared by all masters.
 
-The master's own database has a copy of the state in the cluster; see :mod:`.copies`. While
+The master's own database has a copy of the state in the cluster; see :mod:`.mirror`. While
 the cluster does not answer, all code except polls uses the copies. A copy that is changed meanwhile
 is written to the cluster later, unless another master has changed the value.
 
@@ -30,7 +30,7 @@ from holdfast.buildbot.claim import ClaimLost, current
 from holdfast.buildbot.cluster import BRIEF_S, is_final, pause_after
 from holdfast.buildbot.connectors import StateConnector
 from holdfast.buildbot.connectors.state import decoded, encoded
-from holdfast.buildbot.copies import ABSENT, Copies
+from holdfast.buildbot.mirror import ABSENT, Mirror
 from holdfast.buildbot.notes import note, note_failure
 from holdfast.buildbot.outage import is_outage
 from holdfast.errors import (
@@ -79,7 +79,7 @@ class OwnedState(StateConnector):
         super().__init__(stock, client, deadline=deadline)
         self._claim_of = claim_of
         self._is_away = is_away
-        self._copies = Copies(stock)
+        self._mirror = Mirror(stock)
         self._begun: set[tuple[int, str]] = set()
         """The values that were compared with their copies, by object id and key."""
         self._unsent: set[tuple[int, str]] = set()
@@ -255,7 +255,7 @@ class OwnedState(StateConnector):
     def _changed_here(self, objectid: int, key: str) -> None:
         """Treats a value as one that was changed without the plug-in, and writes it later."""
         self._begun.discard((objectid, key))
-        self._copies.changed(objectid, key)
+        self._mirror.changed(objectid, key)
         self._unsent.add((objectid, key))
         if not self._is_stopped and (self._sending is None or self._sending.called):
             self._sending = defer.Deferred.fromCoroutine(self._send())
@@ -285,10 +285,10 @@ class OwnedState(StateConnector):
         source = self._source(found)
         if source is not None and self._claim_of(source) is None:
             # Only the owner may replace it.
-            return value if read.found else (await self._copies.get(objectid, key))[0]
+            return value if read.found else (await self._mirror.get(objectid, key))[0]
         answer: Answer = read
         if (objectid, key) not in self._begun:
-            copy, write = await self._copies.get(objectid, key)
+            copy, write = await self._mirror.get(objectid, key)
             if copy is not ABSENT and not read.found:
                 note(f"copying {key!r} of {found.name!r} from this database to the cluster")
                 value, answer = copy, await self._write_new(found, key, encoded(copy))
@@ -318,7 +318,7 @@ class OwnedState(StateConnector):
             isinstance(answer, wire.CreateStateResponse) and not answer.created
         )
         value = decoded(answer.value, objectid, key) if is_other else mine
-        await self._copies.put(objectid, key, value, _write_of(answer))
+        await self._mirror.put(objectid, key, value, _write_of(answer))
         return value
 
     def _source(self, found: NamedObject) -> str | None:

@@ -324,10 +324,10 @@ class Ownership:
         lease = self.lease
         # Without a watch the master would not learn of the claim.
         if lease is not None and self._is_watching:
-            joining = defer.Deferred.fromCoroutine(self._stand_in_line(wish, lease))
+            joining = defer.Deferred.fromCoroutine(self._wait_in_queue(wish, lease))
             note_failure(joining, f"waiting for {wish.source!r}")
 
-    async def _stand_in_line(self, wish: _Wish, lease: LeaseHolder) -> None:
+    async def _wait_in_queue(self, wish: _Wish, lease: LeaseHolder) -> None:
         while self._wishes.get(wish.source) is wish and wish.claim is None and lease.is_live:
             pause = RETRY_S
             try:

@@ -26,8 +26,8 @@ from buildbot.db import enginestrategy
 from buildbot.db.model import Model
 from buildbot.util.sautils import hash_columns
 
-from holdfast.buildbot.copies import COPIES
 from holdfast.buildbot.export_file import BadExportError, Head, Reader, Writer
+from holdfast.buildbot.mirror import COPIES
 from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
 
 CLUSTER_ID = "buildbot-sql"

@@ -1,14 +1,14 @@
 """Runs transactions of one store that touch the same variables one after the other.
 
-The transactions stand in one line, so that no two of them wait for each other. A transaction has
+The transactions wait in one queue, so that no two of them wait for each other. A transaction has
 its turn when no transaction ahead of it is in conflict: readers of a variable run together, a
 writer runs alone. The variables of a run are known only at its end. But if a writer of the first
-variable that a run reads is in line, the run enters the line as its writer before it reads.
+variable that a run reads is in the queue, the run enters the queue as its writer before it reads.
 
 This only makes transactions faster. The cluster decides whether a transaction is applied, so one
 that has waited for a second continues without a turn.
 
-There is no lock, and the line holds turns weakly: a signal handler may run a transaction at any
+There is no lock, and the queue holds turns weakly: a signal handler may run a transaction at any
 moment, or raise so that a turn is never given back.
 """
 
@@ -36,7 +36,7 @@ class Touch(enum.IntEnum):
 
 
 class Turn:
-    """The place of a transaction in the line."""
+    """The place of a transaction in the queue."""
 
     def __init__(self, footprint: Mapping[bytes, Touch]) -> None:
         self._footprint = dict(footprint)
@@ -60,7 +60,7 @@ class Turn:
 
 
 class Queue:
-    """The line of a store. Threads can share it; a forked child and a pickled copy begin empty."""
+    """The queue of a store. Threads can share it; a forked child and a pickled copy begin empty."""
 
     def __init__(self) -> None:
         self._begin()
@@ -70,7 +70,7 @@ class Queue:
 
     def _begin(self) -> None:
         # The keys, in the order of their arrival.
-        self._line: dict[weakref.ref[Turn], None] = {}
+        self._places: dict[weakref.ref[Turn], None] = {}
         self._pid = os.getpid()
 
     def take(self, footprint: Mapping[bytes, Touch], seconds: float = math.inf) -> Turn | None:
@@ -82,7 +82,7 @@ class Queue:
         turn = Turn(footprint)
         may_go = False
         try:
-            self._line[weakref.ref(turn)] = None
+            self._places[weakref.ref(turn)] = None
             turn.has_waited = not _is_first(turn, self._turns())
             if turn.has_waited:
                 turn.may_go.get(timeout=min(seconds, WAIT_SECONDS_MAX))
@@ -104,7 +104,7 @@ class Queue:
 
     def give_back(self, turn: Turn) -> None:
         """Ends a turn, and starts those that waited for it."""
-        self._line.pop(weakref.ref(turn), None)
+        self._places.pop(weakref.ref(turn), None)
         turns = self._turns()
         for other in turns:
             if other.conflicts_with(turn) and _is_first(other, turns):
@@ -112,16 +112,16 @@ class Queue:
 
     def _turns(self) -> list[Turn]:
         turns = []
-        for place in self._line.copy():
+        for place in self._places.copy():
             turn = place()
             if turn is None:
-                self._line.pop(place, None)
+                self._places.pop(place, None)
             else:
                 turns.append(turn)
         return turns
 
     def _forget_parent(self) -> None:
-        """A forked child does not have the threads that stood in line."""
+        """A forked child does not have the threads that waited in the queue."""
         if os.getpid() != self._pid:
             self._begin()
 

@@ -31,7 +31,7 @@ class Reader:
         self.client = client
         self.allow_pickle = allow_pickle
         self.fence: LockFence | None = None
-        """The lock that whoever writes what was read must hold."""
+        """The lock that a writer of these variables must hold."""
 
     def get(
         self,

@@ -123,7 +123,7 @@ class Runner:
         else:
             return returned
         finally:
-            # Only the first run stands in line by itself, when there is no turn yet.
+            # Only the first run waits in the queue by itself, when there is no turn yet.
             self._turn = run.turn or self._turn
         return None
 
@@ -151,7 +151,7 @@ class Runner:
         """
         if self._turn is not None and self._turn.covers(self._footprint):
             return True
-        # Given back first: whoever has a turn waits for no other.
+        # Released first: a run never holds one turn while it waits for another.
         self._give_turn_back()
         self._turn = self._queue.take(self._footprint, remaining(self._deadline))
         has_waited = self._turn is not None and self._turn.has_waited

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast._engine import http2
-from tests.support.cluster import QUICK_ELECTIONS
-from tests.support.hidden import HiddenCluster, run_hidden_cluster
+from tests.support.cluster import QUICK_ELECTIONS, run_cluster
+from tests.support.hidden import HiddenCluster
 from tests.support.peer import Pair, connected
 from tests.support.scale import scale
 from tests.support.secured import SecuredCluster
@@ -53,7 +53,7 @@ def hidden_cluster(is_secured, request, monkeypatch):
 @pytest.fixture
 def electing_cluster(is_secured, monkeypatch):
     kind = SecuredCluster if is_secured else HiddenCluster
-    with run_hidden_cluster(3, kind, QUICK_ELECTIONS) as electing:
+    with run_cluster(3, QUICK_ELECTIONS, kind) as electing:
         if is_secured:
             use_credential_of(electing, monkeypatch)
         yield electing

@@ -184,8 +184,8 @@ def test_watch_is_iterated_and_closed(run):
     run(check)
 
 
-# C6: whoever stops waiting leaves the line.
-def test_cancelled_wait_leaves_the_line(run):
+# C6: a caller that stops waiting leaves the queue.
+def test_cancelled_wait_leaves_the_queue(run):
     async def check(client):
         source = await client.changesources.find_id("repo")
         owner = await client.hold_lease("one", Instance.random(), NEVER)

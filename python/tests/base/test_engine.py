@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -17,8 +16,8 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast import BadRequest, Client, NotApplied, OutcomeUnknown, SessionExpired, Unavailable
-from holdfast._engine import hedge, rpc, task, unity
-from holdfast._engine.copies import Kind
+from holdfast._engine import cluster_id, hedge, rpc, task
+from holdfast._engine.attempts import Kind
 from holdfast._engine.session import UNDECIDED_MAX, Session
 from holdfast._wire import calls, state_pb2
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
@@ -127,7 +126,7 @@ def test_silence_does_not_hide_what_happened_before():
             reading.result()
 
 
-# G5: whoever sends and hears nothing does not know.
+# G5: a write without an answer has an unknown outcome.
 def test_lost_replies_are_an_unknown_outcome(behind, hidden_cluster):
     client, object_id = behind
     for proxy in hidden_cluster.proxies:
@@ -144,7 +143,7 @@ def test_lost_replies_are_an_unknown_outcome(behind, hidden_cluster):
     assert client.state.get(object_id, "key").value == b"1"
 
 
-# G5: nor does whoever sent before the connection broke, although nobody can be reached since.
+# G5: so has a write sent before the connection broke, although no node is reachable.
 def test_broken_connections_are_an_unknown_outcome(behind, hidden_cluster):
     client, object_id = behind
     for proxy in hidden_cluster.proxies:
@@ -367,8 +366,8 @@ def test_hanging_leader_costs_little_more_than_the_election(electing_cluster, na
         )
         object_id = connected.state.get_object_id("a", "A")
         beside.state.get_object_id("a", "A")
-        electing_cluster.signal(leader, signal.SIGSTOP)
-        stack.callback(electing_cluster.signal, leader, signal.SIGCONT)
+        electing_cluster.pause(leader)
+        stack.callback(electing_cluster.resume)
         began = time.monotonic()
         # A follower holds the write of `beside` until there is a new leader.
         with ThreadPoolExecutor(3) as threads:
@@ -431,16 +430,16 @@ def test_far_nodes_get_few_copies(behind, hidden_cluster):
 
 @pytest.mark.usefixtures("no_probes")
 def test_slow_first_answer_is_no_reason_to_wait_for_a_silent_node(hidden_cluster, monkeypatch):
-    monkeypatch.setattr(unity, "_WAIT_MAX", NEVER)
+    monkeypatch.setattr(cluster_id, "_WAIT_MAX", NEVER)
     with hidden_cluster.client() as client:
         client.masters.list_masters()
         pool = client.engine.runtime.pool
         for proxy in hidden_cluster.proxies:
-            if proxy.address != pool.home().address:
+            if proxy.address != pool.answered().address:
                 proxy.up = Flow.HOLD
-        pool.unity.is_certain = False
-        task.start(pool.unity.check(first_took=NEVER)).result(HANG)
-        assert pool.unity.is_certain
+        pool.endpoint_check.is_certain = False
+        task.start(pool.endpoint_check.check(first_took=NEVER)).result(HANG)
+        assert pool.endpoint_check.is_certain
 
 
 # N5, G5: what was acknowledged stays, and a call sees the length of the election.
@@ -451,12 +450,12 @@ def test_writes_go_on_when_the_leader_is_killed(electing_cluster, namespace):
         for kill in range(scale(10, 2)):
             leader = electing_cluster.leader()
             client.state.set(object_id, f"before-{kill}", b"1")
-            electing_cluster.signal(leader, signal.SIGKILL)
+            electing_cluster.kill(leader)
             began = time.monotonic()
             assert client.state.set(object_id, f"after-{kill}", b"1").written
             gaps.append(time.monotonic() - began)
             assert client.state.get(object_id, f"before-{kill}").value == b"1"
-            electing_cluster.start_node(leader)
+            electing_cluster.start(leader)
         assert len(client.state.list_state(object_id)) == 2 * len(gaps)
     report("python: a write when the leader was killed", summary(gaps))
     assert sorted(gaps)[len(gaps) // 2] < bound(1.5)

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast._engine import endpoint, hedge, loop
-from holdfast._engine.copies import Kind
+from holdfast._engine.attempts import Kind
 
 pytestmark = pytest.mark.default_limits
 

@@ -245,7 +245,7 @@ def test_connection_that_hangs_is_noticed(is_secured, monkeypatch):
     with contextlib.closing(connected(is_secured=is_secured)) as pair:
         taker, _ = call(pair)
         pair.peer.await_requests(1)
-        # Whoever answers probes is alive, however long a call takes.
+        # A node that answers probes is alive, however long a call takes.
         pair.peer.await_event(PingReceived, 3)
         before_last_answer = time.monotonic()
         pair.peer.await_event(PingReceived, 4)

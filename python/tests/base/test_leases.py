@@ -135,7 +135,7 @@ _HOLDER = """
     source = client.changesources.find_id("repo")
     lease.claim(source)
     print("holds", flush=True)
-    for line in sys.stdin:
+    for queue in sys.stdin:
         print(lease.is_live, lease.wait_lost(0), flush=True)
 """
 
@@ -193,7 +193,7 @@ def test_waiting_master_owns_soon_after_a_kill(cluster, client, namespace):
             _hold(client, "two") as rival,
         ):
             waiting = threads.submit(rival.await_claim, source)
-            _wait_for_line(client, source, rival)
+            _wait_until_queued(client, source, rival)
             assert client.changesources.get(source).claimant.lease_remaining <= lasting(1.0)
             holder.process.kill()
             began = time.monotonic()
@@ -204,14 +204,14 @@ def test_waiting_master_owns_soon_after_a_kill(cluster, client, namespace):
     assert max(took) < bound(1.35)
 
 
-def _wait_for_line(client, source, holder):
-    """Waits until a lease is in line; asking again keeps its place."""
+def _wait_until_queued(client, source, holder):
+    """Waits until a lease is in the queue; asking again keeps its place."""
 
-    def is_in_line():
+    def is_queued():
         asked = client.changesources.await_claim(holder.lease.id, source)
         return getattr(asked, "ahead", None) is not None
 
-    wait_until(is_in_line, "it is in line")
+    wait_until(is_queued, "it is in the queue")
 
 
 # M6
@@ -257,10 +257,9 @@ def test_lease_with_grace_outlives_nodes_that_stop(electing_cluster, namespace, 
     with electing_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", ttl=10.0, grace=lasting(3.0))
         for node in list(range(3)) * scale(3, 1):
-            electing_cluster.signal(node, signal.SIGTERM)
+            electing_cluster.stop(node)
             assert lease.wait_lost(1.0) is None
-            electing_cluster.start_node(node)
-            electing_cluster.wait_until_serving(node)
+            electing_cluster.up()
         assert lease.is_live
         lease.close()
     assert "has failed" not in caplog.text
@@ -276,7 +275,7 @@ def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace
         wait_until(lambda: life._ends[1] is not None, "the only node it knows is told")
         client.masters.find_id("two")  # once this is answered, that has come
         proxy.up = Flow.HOLD
-        electing_cluster.signal(0, signal.SIGTERM)
+        electing_cluster.stop(0)
         wait_until(lambda: life._ends[1] is None, "no node can shrink it")
         assert lease.is_live
         electing_cluster.mend()
@@ -311,7 +310,7 @@ def test_holder_with_grace_stops_when_it_is_cut_off(hidden_cluster, namespace):
         assert time.monotonic() - began < bound(1.0)
 
 
-# Whoever is done with a lease, be it by a fault, leaves the client's connections alone.
+# The end of a lease, even by a fault, leaves the client's connections open.
 def test_end_of_a_lease_closes_no_connection_of_its_client(client):
     lease = _hold(client, "one", lasting(1.5))
     links = [endpoint.link for endpoint in client.engine.runtime.pool.in_order()]
@@ -333,11 +332,11 @@ def test_line_is_served_in_order_and_left_when_cancelled(client):
     waiting = []
     for core, lease in zip(cores, (first, second, third)):
         waiting.append(task.start(core))
-        _wait_for_line(client, source, lease)
+        _wait_until_queued(client, source, lease)
     assert waiting[1].cancel()
     wait_until(
         lambda: client.changesources.await_claim(third.lease.id, source).ahead == 1,
-        "the second has left the line",
+        "the second has left the queue",
     )
     assert owner.release(fence)
     fence = waiting[0].result(HANG)

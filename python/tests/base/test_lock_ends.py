@@ -162,7 +162,7 @@ def test_close_ends_a_wait_and_leaves_others_alone(cluster, client, namespace):
         own = task.start(LeaseHolder.open(client.context, "m", Instance.random(), NEVER, 0.0))
         waiting = [threads.submit(shared.acquire) for _ in range(2)]
         waiting.append(threads.submit(client.locks.hold, "job", ttl=NEVER))
-        wait_until(lambda: len(shared._core._line.places) == 2, "two wait for the object")
+        wait_until(lambda: len(shared._core._queue.places) == 2, "two wait for the object")
         wait_until(lambda: len(other.locks.get("job").waiting) == 2 and own.done(), "all wait")
         with other.in_namespace(f"{namespace}-2") as derived:
             elsewhere = derived.locks.hold("job")

@@ -132,7 +132,7 @@ def test_holder_that_is_cut_off_knows_before_the_next_one_holds(hidden_cluster, 
                 proxy.down = Flow.PASS
 
 
-def test_cancelled_wait_leaves_the_line(cluster, namespace):
+def test_cancelled_wait_leaves_the_queue(cluster, namespace):
     async def main():
         async with aio.Client(cluster.endpoints, namespace=namespace) as client:
             async with await client.locks.hold("job"):

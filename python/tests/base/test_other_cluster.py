@@ -181,7 +181,7 @@ def test_lease_goes_with_its_cluster(place):
             assert anew.claim(source).changesource_id == source
 
 
-# W2: the cursor means nothing in the new cluster; whoever watches reads the state again.
+# W2: the cursor means nothing in the new cluster; the watcher reads the state again.
 def test_watch_ends_with_its_cluster(place):
     with place.client() as client:
         watch = client.watch()

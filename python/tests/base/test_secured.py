@@ -29,7 +29,7 @@ def file(secured, caplog, monkeypatch):
     secret = secret_of(path)
     yield path
     assert not [one for one in caplog.get_records("call") if secret in one.getMessage()]
-    assert secret not in (secured.directory / "n0.log").read_text()
+    assert secret not in (secured.directory / "n1.log").read_text()
 
 
 def denial(call, *arguments):

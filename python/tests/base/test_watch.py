@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import threading
 import time
 
@@ -90,7 +89,7 @@ def test_watch_goes_on_elsewhere(request, namespace, fault):
             node = hidden_cluster.endpoints.index(watch._core._stream.endpoint)
             proxy = hidden_cluster.proxies[node]
             if fault == "kill":
-                hidden_cluster.signal(node, signal.SIGKILL)
+                hidden_cluster.kill(node)
             elif fault == "hold":
                 proxy.down = Flow.HOLD
             else:
@@ -99,7 +98,7 @@ def test_watch_goes_on_elsewhere(request, namespace, fault):
             seen.append(next(watch))
             proxy.down = Flow.PASS
             if fault == "kill":
-                hidden_cluster.start_node(node)
+                hidden_cluster.start(node)
         watch.close()
     assert [int(change.event.value) for change in seen] == list(range(2 * rounds))
     revisions = [change.revision for change in seen]

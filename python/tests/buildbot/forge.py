@@ -82,7 +82,7 @@ class Forge:
             def do_GET(self):
                 answer = forge._answer(self.path)
                 body = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
-                # Whoever was killed meanwhile does not read it.
+                # A master that was killed meanwhile does not read it.
                 with contextlib.suppress(OSError):
                     self.send_response(200)
                     self.send_header("Content-Length", str(len(body)))

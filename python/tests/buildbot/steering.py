@@ -52,7 +52,7 @@ ownership = layout._ownership
 if ownership.lease is None or len(ownership._wishes) < len(list(master.change_svc)):
     return False
 for wish in list(ownership._wishes.values()):
-    await ownership._stand_in_line(wish, ownership.lease)
+    await ownership._wait_in_queue(wish, ownership.lease)
 return True
 """
     wait_until(lambda: master.ask(LAYOUT + body) is True, lambda: master.log()[-4000:])

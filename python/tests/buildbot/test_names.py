@@ -65,7 +65,7 @@ def test_state_of_a_change_source_is_its_owners(pair):
     assert get(owner, "git", kind, "probe") == "by the owner"
 
 
-# B3: a value is created once, by whoever comes first.
+# B3: a value is created once, by the first caller.
 def test_value_is_created_once_for_all(pair):
     first, second = pair.masters
     body = (

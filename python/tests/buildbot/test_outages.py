@@ -32,7 +32,7 @@ def longest_gap(pair, since, until):
 def test_polling_survives_a_node(pair_cluster, pair, node):
     turns = len(pair.turns())
     at = now()
-    pair_cluster.local("kill", node)
+    pair_cluster.kill(pair_cluster.leader() if node == "leader" else int(node[1]) - 1)
     try:
         pair.wait_poll(at + LEASE)
     finally:
@@ -70,7 +70,7 @@ def test_owner_is_cut_off(pair):
 # B5: masters start without a cluster, and one is active as soon as there is one.
 def test_start_without_a_cluster(pair_cluster, pair):
     pair.stop()
-    pair_cluster.down()
+    pair_cluster.stop()
     try:
         began = now()
         pair.start()

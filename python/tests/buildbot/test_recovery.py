@@ -20,9 +20,8 @@ def test_masters_go_on_after_a_recovery(site, tmp_path):
             pair.wait_poll(pair.wait_poll(0) + 2)
             owner, _ = pair.owner()
             owner.forget_log()
-            for node in cluster.nodes:
-                cluster.local("kill", node)
-            survivor, *lost = (node["data_dir"] for node in cluster.nodes.values())
+            cluster.kill()
+            survivor, *lost = (str(cluster.data_dir(node)) for node in cluster.nodes)
             for directory in lost:
                 shutil.rmtree(directory)
             owner.wait_log("is not owned by this master any more")
@@ -31,7 +30,7 @@ def test_masters_go_on_after_a_recovery(site, tmp_path):
             repository.commit(3)
             cluster.run("recover", shutil.move(survivor, f"{survivor}.old"), "--into", survivor)
             at = now()
-            cluster.local("start", "n1")
+            cluster.start(0)
             report(
                 "Buildbot, recovered node started, until one polls",
                 f"{pair.wait_poll(at) - at:.1f} s",

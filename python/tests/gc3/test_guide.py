@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.checkout import ROOT, binary
-from tests.support.cluster import planned_cluster
 from tests.support.guide import Guide, blocks
+from tests.support.local import planned_cluster
 from tests.support.tls import files_with_secret
 
 

@@ -90,7 +90,7 @@ def test_session_loads_all_of_it_although_the_cluster_was_away(faulty_cluster, n
         session.add(Echo(str(nth)), flush=False)
     session.flush()
     index = (tmp_path / "s/session_ids.txt").read_text()
-    faulty_cluster.down()
+    faulty_cluster.stop()
     loaded = []
     loader = threading.Thread(target=lambda: loaded.append(Session(str(tmp_path / "s"))))
     loader.start()

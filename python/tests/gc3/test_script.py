@@ -105,7 +105,7 @@ class Home:
 
 
 @pytest.fixture
-def home(tmp_path):
+def answered(tmp_path):
     return Home(tmp_path, cores=STEPS)
 
 

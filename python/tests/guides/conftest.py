@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, planned_cluster
 from tests.support.guide import Guide
+from tests.support.local import Planned, planned_cluster
 from tests.wheel.build import build
 from tests.wheel.environment import LIBRARIES, Environment
 
@@ -27,14 +27,14 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
+def cluster() -> Iterator[Planned]:
     """The place of a cluster that the page or the test starts."""
     with planned_cluster() as cluster:
         yield cluster
 
 
 @pytest.fixture
-def guide(tmp_path: Path, cluster: Cluster, installed: dict[str, str]) -> Iterator[Guide]:
+def guide(tmp_path: Path, cluster: Planned, installed: dict[str, str]) -> Iterator[Guide]:
     """A page to work through, outside of this checkout."""
     with Guide(tmp_path, cluster.endpoints, cluster.environment, **installed) as guide:
         yield guide

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.checkout import ROOT
-from tests.support.cluster import LATE_ELECTIONS, Cluster, planned_cluster, wait_until
+from tests.support.cluster import LATE_ELECTIONS, wait_until
 from tests.support.guide import Guide, blocks
+from tests.support.local import Planned, planned_cluster
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
+def cluster() -> Iterator[Planned]:
     """With elections, because the page kills the leader."""
     with planned_cluster(elections=LATE_ELECTIONS) as cluster:
         yield cluster

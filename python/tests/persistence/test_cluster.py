@@ -164,7 +164,7 @@ def test_upload_goes_on_at_another_node(three_nodes, namespace, monkeypatch):
     monkeypatch.setattr(uploading, "_SILENCE_MAX", scale(uploading._SILENCE_MAX, 1.0))
     body = os.urandom(8 << 20)
     # The leader would be asked first.
-    other = three_nodes.nodes[three_nodes.followers()[0]]["endpoint"]
+    other = three_nodes.endpoints[three_nodes.followers()[0]]
     with Proxy(three_nodes.endpoints[0]) as proxy:
         uri = f"holdfast://{proxy.address}/{namespace}?peers={other}"
         store = ClusterStore(uri)
@@ -376,7 +376,7 @@ def test_refusal_names_what_is_wrong(cluster):
 def test_outage_is_waited_for(faulty_cluster, namespace):
     store = ClusterStore(f"holdfast://{faulty_cluster.text}/{namespace}")
     id_ = store.save(Job("root", *[Job(str(nth)) for nth in range(100)]))
-    faulty_cluster.down()
+    faulty_cluster.stop()
     found = []
 
     def load():
@@ -412,10 +412,10 @@ def test_saves_go_on_when_the_leader_dies(faulty_cluster, namespace):
             before = len(bodies)
             wait_until(lambda before=before: len(bodies) > before, "saves go on", bound(10))
             leader = faulty_cluster.leader()
-            faulty_cluster.local("kill", leader)
+            faulty_cluster.kill(leader)
             before = len(bodies)
             wait_until(lambda before=before: len(bodies) > before + 3, "saves go on", bound(10))
-            faulty_cluster.local("start", leader)
+            faulty_cluster.up()
     finally:
         is_over.set()
     for saver in savers:

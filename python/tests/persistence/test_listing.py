@@ -64,22 +64,22 @@ def test_listing_outlives_its_node_before_the_first_record(faulty_cluster, names
         found = []
         # The client asks the leader, which has the request and does not answer.
         leader = faulty_cluster.leader()
-        faulty_cluster.local("pause", leader)
+        faulty_cluster.pause(leader)
         lister = threading.Thread(target=lambda act=act, found=found: found.extend(act()))
         lister.start()
-        faulty_cluster.local("kill", leader)
+        faulty_cluster.kill(leader)
         lister.join(bound(20))
         assert found == ids
-        faulty_cluster.local("start", leader)
+        faulty_cluster.up()
 
 
-# P2 P6: the same revision is the same objects, whoever has it.
+# P2 P6: the same revision is the same objects on every node.
 def test_listing_goes_on_while_nothing_is_written(faulty_cluster, namespace, listed_after):
     store, ids = fill(faulty_cluster, namespace)
     listed_after.clear()
     listing = store.ids()
     found = [next(listing)]
-    faulty_cluster.local("kill", faulty_cluster.leader())
+    faulty_cluster.kill(faulty_cluster.leader())
     found.extend(listing)
     assert found == ids
     first, *others = listed_after
@@ -93,7 +93,7 @@ def test_listing_says_how_far_it_came_if_the_store_has_changed(faulty_cluster, n
     store, ids = fill(faulty_cluster, namespace)
     listing = store.ids()
     found = [next(listing)]
-    faulty_cluster.local("kill", faulty_cluster.leader())
+    faulty_cluster.kill(faulty_cluster.leader())
     store.save(Object("Late"))
     with pytest.raises(ListingBrokenOff, match="list again") as error:
         found.extend(listing)

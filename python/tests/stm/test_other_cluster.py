@@ -88,7 +88,7 @@ def test_transaction_that_waits_for_a_change_looks_at_the_new_cluster(place: Pla
 
         waiting = begin(Store(client).transact, wait)
         pool = client.engine.runtime.pool
-        wait_until(lambda: pool.unity.is_certain, "it has read the old cluster")
+        wait_until(lambda: pool.endpoint_check.is_certain, "it has read the old cluster")
         place.replace()
         assert waiting.result(HANG) == "there"
 

@@ -29,8 +29,8 @@ def taken(turn: Turn | None) -> Turn:
     return turn
 
 
-def wait_until_in_line(queue: Queue, count: int) -> None:
-    wait_until(lambda: len(queue._line) >= count, f"{count} stand in line")
+def wait_until_queued(queue: Queue, count: int) -> None:
+    wait_until(lambda: len(queue._places) >= count, f"{count} wait in the queue")
 
 
 def test_readers_share_a_place_and_writers_do_not() -> None:
@@ -44,10 +44,10 @@ def test_readers_share_a_place_and_writers_do_not() -> None:
     assert not one.covers({b"3": READS})
     with ThreadPoolExecutor() as threads:
         writer = threads.submit(places.take, {b"1": WRITES})
-        wait_until_in_line(places, 3)
-        # Whoever reads does not overtake.
+        wait_until_queued(places, 3)
+        # A reader does not overtake.
         reader = threads.submit(places.take, {b"1": READS})
-        wait_until_in_line(places, 4)
+        wait_until_queued(places, 4)
         places.give_back(one)
         assert not writer.done()
         places.give_back(two)
@@ -56,10 +56,10 @@ def test_readers_share_a_place_and_writers_do_not() -> None:
         assert not reader.done()
         places.give_back(third)
         places.give_back(taken(reader.result(HANG)))
-    assert not places._line, "nobody is left in line"
+    assert not places._places, "nobody is left in the queue"
 
 
-def test_whoever_finds_a_writer_stands_in_line() -> None:
+def test_a_run_that_finds_a_writer_is_queued() -> None:
     places = Queue()
     assert places.join(b"1") is None, "nobody is there"
     reader = taken(places.take({b"1": READS}))
@@ -68,16 +68,16 @@ def test_whoever_finds_a_writer_stands_in_line() -> None:
     writer = taken(places.take({b"1": WRITES}))
     with ThreadPoolExecutor() as threads:
         joining = threads.submit(places.join, b"1")
-        wait_until_in_line(places, 2)
+        wait_until_queued(places, 2)
         assert not joining.done()
         places.give_back(writer)
         turn = taken(joining.result(HANG))
     assert turn.covers({b"1": WRITES})
     places.give_back(turn)
-    assert not places._line
+    assert not places._places
 
 
-def test_whoever_waits_for_long_goes_on_without(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_wait_ends_without_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     places = Queue()
     first = taken(places.take({b"1": WRITES}))
     begun = time.monotonic()
@@ -88,10 +88,10 @@ def test_whoever_waits_for_long_goes_on_without(monkeypatch: pytest.MonkeyPatch)
     assert places.take({b"0": WRITES, b"1": READS}) is None
     assert time.monotonic() - begun >= queue.WAIT_SECONDS_MAX
     places.give_back(first)
-    assert not places._line
+    assert not places._places
 
 
-# B2: threads that stand in line are not in the child.
+# B2: threads that wait in the queue are not in the child.
 def test_forks_child_begins_with_empty_lines() -> None:
     places = Queue()
     turn = taken(places.take({b"1": WRITES}))
@@ -104,7 +104,7 @@ def test_forks_child_begins_with_empty_lines() -> None:
     assert os.waitpid(pid, 0)[1] == 0
 
 
-def test_interrupted_wait_ends_in_no_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_wait_leaves_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     places = Queue()
     first = taken(places.take({b"1": WRITES}))
 
@@ -116,7 +116,7 @@ def test_interrupted_wait_ends_in_no_line(monkeypatch: pytest.MonkeyPatch) -> No
         with pytest.raises(KeyboardInterrupt):
             places.take({b"1": WRITES, b"2": WRITES})
     places.give_back(first)
-    assert not places._line
+    assert not places._places
 
 
 # B2: Ctrl-C may come before it is given back.
@@ -148,4 +148,4 @@ def test_any_number_of_overlapping_turns_all_come_to_go() -> None:
 
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(run, range(8)))
-    assert not places._line
+    assert not places._places

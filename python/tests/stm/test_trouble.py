@@ -33,8 +33,8 @@ from tests.stm.workers import (
     settle,
     spawn,
 )
-from tests.support.cluster import LATE_ELECTIONS, Cluster, wait_until
-from tests.support.hidden import HiddenCluster, run_hidden_cluster
+from tests.support.cluster import LATE_ELECTIONS, Cluster, freeze, run_cluster, wait_until
+from tests.support.hidden import HiddenCluster
 from tests.support.patience import hurried
 from tests.support.proxy import Flow, Proxy
 from tests.support.scale import HANG, NEVER, bound, expiring, report, scale
@@ -56,10 +56,10 @@ def kill_leaders(cluster: Cluster, progress: Callable[[], int]) -> None:
 
     for _ in range(KILLS):
         leader = cluster.leader()
-        cluster.local("kill", leader)
+        cluster.kill(leader)
         enough = progress() + PROGRESS
         wait_until(functools.partial(has_come_to, enough), "work goes on without it")
-        cluster.local("start", leader)
+        cluster.up()
 
 
 @pytest.fixture
@@ -238,11 +238,6 @@ def test_commits_through_a_lossy_network_settle_exactly_once(
     )
 
 
-def pause(cluster: Cluster, nodes: list[str]) -> None:
-    for node in nodes:
-        cluster.local("pause", node)
-
-
 # T3: and what the copy was made to hold meanwhile is committed on top.
 def test_uncertain_commit_is_settled_by_committing_again(
     pausable_cluster: Cluster, namespace: str
@@ -255,7 +250,7 @@ def test_uncertain_commit_is_settled_by_committing_again(
     store = stores()
     for each in (copy, same, other):
         commit_certainly(each)
-    pause(pausable_cluster, pausable_cluster.followers())
+    pausable_cluster.pause(*pausable_cluster.followers())
     for each in (copy, same, other):
         each.set("uncertain")
     with hurried(expiring(1.0), *(each.store.client for each in (copy, same, other))):
@@ -266,7 +261,7 @@ def test_uncertain_commit_is_settled_by_committing_again(
     copy.set("on top")
     # It knows nothing of the commit, which is not settled by it.
     clone = other.clone()
-    pausable_cluster.local("resume")
+    pausable_cluster.resume()
     begin(commit_certainly, copy).result(HANG)
     assert (copy.version, store.usevar("x").value) == (3, "on top")
     begin(commit_certainly, same).result(HANG)
@@ -276,23 +271,25 @@ def test_uncertain_commit_is_settled_by_committing_again(
     assert store.usevar("z").version == 2
 
 
-# T3 G4: whoever has not sent it cannot settle it, and says so.
+# T3 G4: a client that has not sent it cannot settle it, and says so.
 def test_uncertain_commit_is_not_settled_by_a_forks_child(
     pausable_cluster: Cluster, namespace: str
 ) -> None:
+    followers = [pausable_cluster.processes[node].pid for node in pausable_cluster.followers()]
     with ProcessPoolExecutor(1, spawn) as processes:
-        processes.submit(
-            settle_in_child, pausable_cluster.endpoints, namespace, pausable_cluster
-        ).result(HANG)
+        processes.submit(settle_in_child, pausable_cluster.endpoints, namespace, followers).result(
+            HANG
+        )
     with pausable_cluster.client(namespace=namespace) as client:
         assert Store(client).usevar("x").version == 2
 
 
-def settle_in_child(endpoints: list[str], namespace: str, cluster: Cluster) -> None:
+def settle_in_child(endpoints: list[str], namespace: str, followers: list[int]) -> None:
     store = Store(Client(endpoints, namespace=namespace, deadline=HANG), budget=HANG)
     copy = store.usevar("x")
     commit_certainly(copy)
-    pause(cluster, cluster.followers())
+    for pid in followers:
+        freeze(pid)
     with hurried(expiring(1.0), store.client), pytest.raises(CommitUncertain):
         copy.commit()
     parent = os.getpid()
@@ -301,7 +298,8 @@ def settle_in_child(endpoints: list[str], namespace: str, cluster: Cluster) -> N
         with pytest.raises(CommitUncertain, match=f"process {parent} has sent it"):
             copy.commit()
 
-    cluster.local("resume")
+    for pid in followers:
+        os.kill(pid, signal.SIGCONT)
     assert os.waitpid(in_child(in_vain), 0)[1] == 0
     commit_certainly(copy)
     assert copy.version == 2
@@ -312,7 +310,7 @@ def settle_in_child(endpoints: list[str], namespace: str, cluster: Cluster) -> N
 def test_commit_without_a_leader_is_busy_within_its_budget(namespace: str) -> None:
     budget = 0.25
     with (
-        run_hidden_cluster(elections=LATE_ELECTIONS) as hidden_cluster,
+        run_cluster(3, LATE_ELECTIONS, HiddenCluster) as hidden_cluster,
         hidden_cluster.client(namespace=namespace, deadline=2 * HANG) as client,
     ):
         copy = Store(client, budget=budget).usevar("x")
@@ -323,7 +321,7 @@ def test_commit_without_a_leader_is_busy_within_its_budget(namespace: str) -> No
         # The leader last, or the one that is left could be elected.
         for node in ((leader + 2) % 3, leader):
             hidden_cluster.proxies[node].refuse()
-            hidden_cluster.signal(node, signal.SIGKILL)
+            hidden_cluster.kill(node)
 
         def knows_a_leader() -> bool:
             return bool(client.cluster.status(hidden_cluster.direct[left]).header.leader_id)
@@ -365,16 +363,14 @@ def test_reading_a_copy_waits_for_an_election(
     # The budget is for reaching a node, and the one that is left has been reached.
     gone = faulty_cluster.leader()
     left = [node for node in faulty_cluster.nodes if node != gone]
-    with Client(
-        faulty_cluster.nodes[left[0]]["endpoint"], namespace=store.client.namespace
-    ) as client:
+    with Client(faulty_cluster.endpoints[left[0]], namespace=store.client.namespace) as client:
         client.engine.runtime.pool._add = lambda *_, **__: None
         Store(client).usevar("x")
-        faulty_cluster.local("pause", left[1])
-        faulty_cluster.local("kill", gone)
+        faulty_cluster.pause(left[1])
+        faulty_cluster.kill(gone)
         reading = begin(Store(client, budget=BUDGET).usevar, "x")
         assert not wait([reading], 3 * BUDGET).done
-        faulty_cluster.local("resume")
+        faulty_cluster.resume()
         assert reading.result(HANG).version == 1
 
 

@@ -84,7 +84,7 @@ def test_what_json_says_exactly_is_json(value: Any, text: str) -> None:
     assert repr(decoded) == repr(value)
 
 
-# Digits are counted by whoever reads: no Python can be set to convert fewer than 640.
+# The reader counts digits: no Python can be set to convert fewer than 640.
 def test_largest_int_of_json_has_less_than_640_digits() -> None:
     assert len(str(LARGEST_INT)) <= 640
 

@@ -10,31 +10,31 @@ time. Other tests start a cluster with :func:`run_cluster`.
 from __future__ import annotations
 
 import contextlib
-import itertools
-import json
+import http.client
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from holdfast import Client
+from holdfast.cluster import Member
+from holdfast.errors import HoldfastError
 from tests.support.checkout import binary
 from tests.support.ports import reserved
 from tests.support.scale import HANG, STALL, is_timed
 
-_PORTS_APART = 10
-"""From a node's first port to that of the next one."""
+_ACCESS = ("HOLDFAST_ENDPOINTS", "HOLDFAST_CREDENTIAL")
 _MEMORY = Path("/dev/shm")
 _MEMORY_FREE_BYTES_MIN = 4 << 30
 """Several times what the clusters of a whole run store."""
-_numbers = itertools.count(1)
 
 
 def elections_after(seconds: float) -> dict[str, str]:
@@ -56,97 +56,182 @@ QUICK_ELECTIONS: dict[str, str] = {}
 
 
 class Cluster:
-    """A local cluster, as ``holdfast up`` starts it; its nodes are connected directly."""
+    """Nodes that run as children of the test. A node is named by its index."""
 
-    def __init__(
-        self, directory: Path, nodes: int, base_port: int, elections: Mapping[str, str]
-    ) -> None:
-        self.name = f"t{os.getpid()}-{next(_numbers)}"
-        # Programs of a test that name no endpoints must not meet a cluster of the user's.
-        self.environment = {
-            **os.environ,
-            **elections,
-            "HOLDFAST_NAME": self.name,
-            "HOLDFAST_TIMEOUT": f"{HANG:.0f}s",
-            "XDG_STATE_HOME": str(directory / "state"),
-            "XDG_DATA_HOME": str(directory / "data"),
-        }
-        self.environment.pop("HOLDFAST_ENDPOINTS", None)
-        self.base_port = base_port
-        self.endpoints = [f"127.0.0.1:{base_port + _PORTS_APART * nth}" for nth in range(nodes)]
+    credential: Path | None = None
+
+    def __init__(self, directory: Path, ports: list[int], elections: Mapping[str, str]) -> None:
+        """Each node has three ports: for clients, for peers, and one that leads nowhere."""
+        self.directory = directory
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.direct = [f"127.0.0.1:{port}" for port in ports[::3]]
+        """Where the nodes listen for clients."""
+        self.nodes = range(len(self.direct))
+        self.environment = isolated(directory, elections)
+        self._ports = ports
+
+    @property
+    def endpoints(self) -> list[str]:
         """Where clients reach the nodes, in their order."""
-        self.nodes: dict[str, dict[str, Any]] = {}
-
-    def up(self) -> None:
-        """Starts it, or its stopped nodes."""
-        forming = ["--nodes", str(len(self.endpoints)), "--base-port", str(self.base_port)]
-        arguments = [] if self.nodes else [*forming, "--direct"]
-        printed = self.run("up", *arguments, "--timeout", f"{HANG:.0f}s", "--output", "json")
-        self.nodes = {node["node"]: node for node in json.loads(printed)["nodes"]}
-
-    def down(self) -> None:
-        """Stops all nodes; their data stays."""
-        self.run("down")
-
-    def replace(self) -> None:
-        """Kills all nodes, deletes their data, and forms another cluster at the same ports."""
-        for node in self.nodes:
-            self.local("kill", node)
-        self.run("down", "--purge")
-        self.nodes = {}
-        self.up()
+        return self.direct
 
     @property
     def text(self) -> str:
         """The endpoints as ``HOLDFAST_ENDPOINTS`` has them."""
         return ",".join(self.endpoints)
 
-    def leader(self) -> str:
-        """The leader's name, such as ``n2``; waits until there is one."""
-
-        def found() -> str | None:
-            # Also of a cluster that is not healthy, which the exit code then says.
-            status = json.loads(self._run("status", "--output", "json").stdout)
-            leader: str | None = status["leader"]
-            return leader
-
-        return wait_until(found, "there is one leader")
-
-    def followers(self) -> list[str]:
-        """The names of the other nodes."""
-        leader = self.leader()
-        return [node for node in sorted(self.nodes) if node != leader]
-
-    def local(self, verb: str, *arguments: str) -> None:
-        """Breaks or mends something: kill, stop, start, pause, resume."""
-        self.run("local", verb, *arguments)
-
-    def mend(self) -> None:
-        """All nodes run."""
-        self.local("resume")
-        nodes = json.loads(self.run("ps", "--output", "json"))["nodes"]
-        if any(node["state"] == "stopped" for node in nodes):
-            self.up()
-
     def client(self, **options: Any) -> Client:
         """A client of all nodes."""
-        return Client(self.endpoints, **options)
+        return Client(self.endpoints, **{"credential": self.credential, **options})
+
+    def direct_client(self, **options: Any) -> Client:
+        """A client that goes around any proxies."""
+        return Client(self.direct, credential=self.credential, **options)
+
+    def data_dir(self, node: int) -> Path:
+        """A node's data directory."""
+        return self.directory / f"n{node + 1}"
+
+    def form(self) -> None:
+        """Starts the nodes on empty directories; returns when all have a vote."""
+        for node in self.nodes:
+            self._spawn(node, [*self._first_verb(node), "--node-id", str(node + 1)])
+            self._wait_until_ready(node)
+        wait_until(lambda: sum(one.voter for one in self._members()) == len(self.nodes), "all vote")
+
+    def start(self, node: int) -> None:
+        """Starts a stopped node with its data; does not wait."""
+        self._spawn(node, ["serve"])
+
+    def up(self) -> None:
+        """Resumes paused nodes, starts stopped ones, and waits until all are ready."""
+        self.resume()
+        for node in self.nodes:
+            if self.processes[node].poll() is not None:
+                self.start(node)
+        for node in self.nodes:
+            self._wait_until_ready(node)
+
+    def stop(self, *nodes: int) -> None:
+        """Stops nodes cleanly, by default all."""
+        self._end(signal.SIGTERM, nodes or self.nodes)
+
+    def kill(self, *nodes: int) -> None:
+        """Kills nodes, by default all."""
+        self._end(signal.SIGKILL, nodes or self.nodes)
+
+    def pause(self, *nodes: int) -> None:
+        """Freezes nodes."""
+        for node in nodes:
+            freeze(self.processes[node].pid)
+
+    def resume(self) -> None:
+        """Resumes all frozen nodes."""
+        for process in self.processes.values():
+            process.send_signal(signal.SIGCONT)
+
+    def replace(self) -> None:
+        """Kills all nodes, deletes their data, and forms another cluster at the same ports."""
+        self.kill()
+        for node in self.nodes:
+            shutil.rmtree(self.data_dir(node))
+        self.form()
+
+    def leader(self) -> int:
+        """The node that leads; waits until one does."""
+
+        def found() -> int | None:
+            return next((member.node_id for member in self._members() if member.leader), None)
+
+        return int(wait_until(found, "there is a leader")) - 1
+
+    def followers(self) -> list[int]:
+        """The other nodes."""
+        leader = self.leader()
+        return [node for node in self.nodes if node != leader]
 
     def run(self, *arguments: str) -> str:
-        """What a command of the program says; it must succeed."""
-        done = self._run(*arguments)
-        assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
-        return done.stdout
+        """The output of a ``holdfast`` command, which must succeed."""
+        environment = {**self.environment, "HOLDFAST_ENDPOINTS": ",".join(self.direct)}
+        if self.credential:
+            environment["HOLDFAST_CREDENTIAL"] = str(self.credential)
+        return run_holdfast(environment, *arguments)
 
-    def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [binary(), *arguments],
-            env=self.environment,
-            capture_output=True,
-            text=True,
-            timeout=HANG,
-            check=False,
-        )
+    def close(self) -> None:
+        """Ends all processes."""
+        self._end(signal.SIGKILL, self.processes)
+
+    def _first_verb(self, node: int) -> list[str]:
+        return ["serve", "--form"] if node == 0 else ["serve", "--join", self.direct[0]]
+
+    def _advertised(self, node: int) -> str:
+        return self.direct[node]
+
+    def _spawn(self, node: int, verb: list[str]) -> None:
+        command = [
+            *(binary(), *verb, "--data-dir", str(self.data_dir(node))),
+            *("--client-addr", self.direct[node], "--advertise-client", self._advertised(node)),
+            *("--peer-addr", f"127.0.0.1:{self._ports[3 * node + 1]}"),
+        ]
+        with open(f"{self.data_dir(node)}.log", "ab") as log:
+            self.processes[node] = subprocess.Popen(
+                command, env=self.environment, stdout=log, stderr=log
+            )
+
+    def _end(self, number: signal.Signals, nodes: Collection[int]) -> None:
+        for node in nodes:
+            self.processes[node].send_signal(number)
+        for node in nodes:
+            self.processes[node].wait(HANG)
+
+    def _wait_until_ready(self, node: int) -> None:
+        def is_ready() -> bool:
+            assert self.processes[node].poll() is None, self._log(node)
+            probe = http.client.HTTPConnection(self.direct[node], timeout=HANG)
+            with contextlib.suppress(OSError), contextlib.closing(probe):
+                probe.request("GET", "/readyz")
+                return probe.getresponse().status == 200
+            return False
+
+        wait_until(is_ready, lambda: f"n{node + 1} is ready:\n{self._log(node)}")
+
+    def _log(self, node: int) -> str:
+        return Path(f"{self.data_dir(node)}.log").read_text()
+
+    def _members(self) -> list[Member]:
+        """Empty while there is no leader."""
+        with contextlib.suppress(HoldfastError), self.direct_client(deadline=1.0) as client:
+            return client.cluster.members().members
+        return []
+
+
+def freeze(pid: int) -> None:
+    """Sends SIGSTOP, and waits for it: threads run on until one of them takes the signal."""
+    os.kill(pid, signal.SIGSTOP)
+    status = Path(f"/proc/{pid}/status")
+    wait_until(lambda: "(stopped)" in status.read_text(), "it is frozen")
+
+
+def isolated(directory: Path, elections: Mapping[str, str]) -> dict[str, str]:
+    """An environment in which programs cannot meet a cluster of the user's."""
+    inherited = {name: value for name, value in os.environ.items() if name not in _ACCESS}
+    return {
+        **inherited,
+        **elections,
+        "HOLDFAST_NAME": f"t{uuid.uuid4().hex[:12]}",
+        "HOLDFAST_TIMEOUT": f"{HANG:.0f}s",
+        "XDG_STATE_HOME": str(directory / "state"),
+        "XDG_DATA_HOME": str(directory / "data"),
+    }
+
+
+def run_holdfast(environment: Mapping[str, str], *arguments: str) -> str:
+    """The output of a ``holdfast`` command, which must succeed."""
+    done = subprocess.run(
+        [binary(), *arguments], env=environment, capture_output=True, text=True, timeout=HANG
+    )
+    assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
+    return done.stdout
 
 
 @contextlib.contextmanager
@@ -170,28 +255,17 @@ def data_directory() -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def planned_cluster(
-    nodes: int = 3, elections: Mapping[str, str] = NO_ELECTIONS
+def run_cluster(
+    nodes: int = 3, elections: Mapping[str, str] = NO_ELECTIONS, kind: type[Cluster] = Cluster
 ) -> Iterator[Cluster]:
-    """The ports and directories of a cluster that is not started yet; in the end it is stopped."""
-    offsets = [_PORTS_APART * node + peer for node in range(nodes) for peer in (0, 1)]
-    with reserved(offsets) as ports, data_directory() as directory:
-        cluster = Cluster(directory, nodes, ports[0], elections)
+    """A cluster of one's own, ended and deleted afterwards, also when a test fails."""
+    with reserved(range(3 * nodes)) as ports, data_directory() as directory:
+        cluster = kind(directory, ports, elections)
         try:
+            cluster.form()
             yield cluster
         finally:
-            # Both fail if it never was up, and what kept it from starting is the error to show.
-            cluster._run("local", "resume")
-            stopped = cluster._run("down")
-        assert stopped.returncode == 0, stopped.stderr
-
-
-@contextlib.contextmanager
-def run_cluster(nodes: int = 3, elections: Mapping[str, str] = NO_ELECTIONS) -> Iterator[Cluster]:
-    """A cluster of one's own, stopped and deleted in the end, also when a test fails."""
-    with planned_cluster(nodes, elections) as cluster:
-        cluster.up()
-        yield cluster
+            cluster.close()
 
 
 def wait_until(
@@ -237,7 +311,7 @@ def three_nodes() -> Iterator[Cluster]:
 def pausable_cluster(three_nodes: Cluster) -> Iterator[Cluster]:
     """For a test that pauses followers; they go on when it ends."""
     yield three_nodes
-    three_nodes.mend()
+    three_nodes.up()
 
 
 @pytest.fixture(scope="module")
@@ -249,7 +323,7 @@ def _shared_faulty_cluster() -> Iterator[Cluster]:
 @pytest.fixture
 def faulty_cluster(_shared_faulty_cluster: Cluster) -> Cluster:
     """A cluster to break, with quick elections; whole when the test begins."""
-    _shared_faulty_cluster.mend()
+    _shared_faulty_cluster.up()
     return _shared_faulty_cluster
 
 

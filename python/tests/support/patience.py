@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from holdfast._engine import copies, endpoint, hedge, http2, unity
+from holdfast._engine import attempts, cluster_id, endpoint, hedge, http2
 from holdfast._flavour import ClientFacade
 from holdfast.stm import Store
 from tests.support.cluster import wait_until
@@ -47,15 +47,15 @@ def slow_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients wait for a node's connection, and for its answer on which cluster it belongs to."""
     monkeypatch.setattr(endpoint, "CONNECT_SECONDS", bound(endpoint.CONNECT_SECONDS))
     for name in ("_WAIT_MIN", "_WAIT_MAX"):
-        monkeypatch.setattr(unity, name, bound(getattr(unity, name)))
+        monkeypatch.setattr(cluster_id, name, bound(getattr(cluster_id, name)))
 
 
 @pytest.fixture
 def early_last_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     """The refusal of a call's last copy has half of the deadline to come back, not 100 ms."""
     if not is_timed():
-        monkeypatch.setattr(copies, "_CLOSING_SHARE", 0.5)
-        monkeypatch.setattr(copies, "_CLOSING_MAX", STALL)
+        monkeypatch.setattr(attempts, "_CLOSING_SHARE", 0.5)
+        monkeypatch.setattr(attempts, "_CLOSING_MAX", STALL)
 
 
 @contextlib.contextmanager

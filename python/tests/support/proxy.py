@@ -28,7 +28,7 @@ class Flow(enum.Enum):
     HOLD = "hold"
     """They wait, until the flow changes."""
     DROP = "drop"
-    """They are thrown away: whoever waits for them waits for good."""
+    """They are thrown away: their receiver waits forever."""
 
 
 @dataclass(eq=False)

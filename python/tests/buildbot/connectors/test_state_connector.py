@@ -225,7 +225,7 @@ def test_random_calls_get_the_same_while_leaders_die(
         both = Both(stock, ours, connector, client)
         done = 0
         for _ in range(kills):
-            killing = threading.Thread(target=faulty_cluster.local, args=("kill", "leader"))
+            killing = threading.Thread(target=lambda: faulty_cluster.kill(faulty_cluster.leader()))
             killing.start()
             while killing.is_alive():
                 step(both, choice)

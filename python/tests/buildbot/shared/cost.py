@@ -40,8 +40,8 @@ pool._DBThreadPool__thd = timed
 
 def cpu_seconds(cluster):
     fields = (
-        Path(f"/proc/{node['pid']}/stat").read_text().rpartition(") ")[2].split()
-        for node in cluster.nodes.values()
+        Path(f"/proc/{node.pid}/stat").read_text().rpartition(") ")[2].split()
+        for node in cluster.processes.values()
     )
     return sum(int(one[11]) + int(one[12]) for one in fields) / os.sysconf("SC_CLK_TCK")
 

@@ -251,7 +251,7 @@ def test_without_the_cluster_the_worker_stays_and_hooks_arrive(front):
     farm = front.farm
     with farm.holding("main"):
         front.start_build("no cluster")
-        farm.cluster.local("kill", "n1")
+        farm.cluster.kill(0)
         time.sleep(2 * INTER * FALL + 0.5)
         for nth in range(2):
             front.hook(f"no cluster-{nth}")

@@ -104,8 +104,7 @@ def test_builds_wait_while_the_cluster_is_away_and_start_when_it_is_back(new_far
                 farm.wait(lambda: len(farm.lines("entered")) == 2, "two builds are inside")
                 farm.wait(lambda: len(client.locks.get("two").waiters) == 2, "both masters queue")
             since = now()
-            for node in cluster.nodes:
-                cluster.local("kill", node)
+            cluster.kill()
             farm.hosts[0].hook("no lock")
             farm.wait(lambda: farm.results("no lock") == [SUCCESS], "other builds go on")
             farm.wait(lambda: sum(len(retried(farm, one)) for one in farm.hosts) == 2, "both stop")

@@ -42,8 +42,7 @@ def test_without_the_cluster_all_goes_on_and_nothing_is_taken_over(farm):
     other = next(host for host in farm.hosts if host is not owner)
     with farm.holding("main"):
         held = held_on_both(farm, "no cluster")
-        for node in farm.cluster.nodes:
-            farm.cluster.local("kill", node)
+        farm.cluster.kill()
         until = time.monotonic() + scale(60, LEASE + 2)
         other.hook("no messages", "chain")
         farm.wait(lambda: farm.results("no messages") == [SUCCESS] * 3, "the chain is built")

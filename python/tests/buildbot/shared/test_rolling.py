@@ -48,7 +48,7 @@ def test_rolling_restarts_lose_and_double_nothing(new_farm):
                 host.excuse_errors()
                 farm.start(host)
             for node in cluster.nodes:
-                cluster.local("stop", node)
+                cluster.stop(node)
                 cluster.up()
             assert thread.is_alive()
         finally:

@@ -38,7 +38,7 @@ _AGAIN_AFTER = 1.0
 """How long the endpoints count as divided before they are asked again, in seconds."""
 
 
-class Unity:
+class EndpointCheck:
     """What is known about the endpoints of one pool."""
 
     def __init__(self, pool: Pool) -> None:
@@ -78,15 +78,15 @@ class Unity:
     async def _check(self, seconds: float) -> None:
         if self._divided is not None and time.monotonic() - self._divided[0] < _AGAIN_AFTER:
             raise _two_clusters(*self._divided[1])
-        home = self._pool.home()
-        if home is None:
+        first = self._pool.answered()
+        if first is None:
             return
-        others = [endpoint for endpoint in self._pool.configured() if endpoint is not home]
+        others = [endpoint for endpoint in self._pool.configured() if endpoint is not first]
         unconnected = [other for other in others if other.link is None]
         asked = [(other, task.start(_cluster_of(other, seconds))) for other in others]
         began = time.monotonic()
         if others and seconds > _WAIT_MIN:
-            await _cluster_of(home, seconds)
+            await _cluster_of(first, seconds)
             # The others also have to connect, which takes as long again.
             seconds = min(seconds, _wait_after(2 * (time.monotonic() - began)))
         for other, asking in asked:
@@ -96,14 +96,14 @@ class Unity:
             if link is not None and other in unconnected and other is not self._pool.best():
                 # Most clients never need it again.
                 link.connection.retire()
-            if cluster and cluster != home.cluster:
-                found = home, home.cluster, other, cluster
+            if cluster and cluster != first.cluster:
+                found = first, first.cluster, other, cluster
                 self._divided = time.monotonic(), found
                 # Whichever answers next is the first again.
-                self._pool.leave_home()
+                self._pool.forget_cluster()
                 raise _two_clusters(*found)
             # So that a cluster that is restored there is recognised, even if the first stays dead.
-            other.home = cluster or other.home
+            other.own_cluster = cluster or other.own_cluster
         self.is_certain = True
 
 

@@ -1,4 +1,4 @@
-"""Waiting in line under a lease, for a change source or a lock.
+"""Waiting in the queue under a lease, for a change source or a lock.
 
 The cluster pushes the grant as a change. Asking again keeps the place, so a waiter asks again
 whenever its watch may have missed something.
@@ -29,7 +29,7 @@ _PROGRESS_MAX = 5.0
 """Longest time between two signs of life of a waiter's watch, in seconds."""
 
 
-async def stand_in_line(
+async def wait_in_queue(
     lease: LeaseHolder,
     what: WatchFilter,
     ask: Callable[[], Awaitable[T | None]],
@@ -42,9 +42,9 @@ async def stand_in_line(
     Args:
         lease: the lease that waits.
         what: shows the grant.
-        ask: asks for the grant; None if the lease now waits in line.
+        ask: asks for the grant; None if the lease now waits in the queue.
         grant_in: the grant that a change shows; None if it shows none to this lease.
-        asked_after: if the lease is already in line, a revision before it asked.
+        asked_after: if the lease is already in the queue, a revision before it asked.
 
     Raises:
         LeaseLost: the lease is lost before or during the call.

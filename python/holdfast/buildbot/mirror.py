@@ -26,7 +26,7 @@ COPIES = ("copies", "holdfast.buildbot.Copies")
 """Name and class of the object in the master's database that records the writes."""
 
 
-class Copies:
+class Mirror:
     """The copies in one database.
 
     Args:
