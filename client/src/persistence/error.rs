@@ -4,10 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::error::Applied;
-use crate::grouped::grouped;
-
 use super::id::Id;
+use crate::ground::{Applied, grouped};
 
 /// Why a call of a store failed.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::id::Id;
-use crate::home::ClusterId;
+use crate::engine::ClusterId;
 
 /// Most blocks that are kept; more come only from many callers that ran out together, and what does not fit
 /// is forgone.

@@ -15,12 +15,9 @@ use tonic::Code;
 
 use super::key::Key;
 use super::value::{Content, Variable};
-use crate::client::Client;
-use crate::deadline::Deadline;
-use crate::error::Error;
-use crate::grouped::grouped;
-use crate::locks::{AnyFence, LockFence};
-use crate::pending::{Pending, Sent};
+use crate::api::{AnyFence, LockFence};
+use crate::engine::{Client, Pending, Sent};
+use crate::ground::{Deadline, Error, grouped};
 
 /// Most variables that one commit compares and writes.
 pub(super) const TRANSACTION_KEYS_MAX: usize = 4096;
@@ -36,6 +33,16 @@ const NAMED_MAX: usize = 4;
 pub struct Plan {
     comparisons: BTreeMap<Key, Expected>,
     writes: BTreeMap<Key, Option<Content>>,
+}
+
+/// Which copies a commit writes. It compares all of them in both cases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Writes {
+    /// All copies, so that every version rises, as in Axon's store.
+    #[default]
+    All,
+    /// Only changed copies. Two callers that only read a common variable never conflict.
+    Changed,
 }
 
 /// What a variable must be.
@@ -269,7 +276,9 @@ impl Commit {
         let result = match pending.send_within(budget, deadline).await {
             Sent::Open(cause) => return Err(CommitError::CommitUncertain { cause }),
             // Another cluster's variables say nothing about it.
-            Sent::Forgotten(cause) if !pending.is_astray() && self.is_unapplied(deadline).await => {
+            Sent::Forgotten(cause)
+                if !pending.is_cluster_replaced() && self.is_unapplied(deadline).await =>
+            {
                 Err(CommitError::BusyRetry { cause })
             }
             Sent::Forgotten(cause) => return Err(CommitError::CommitUncertain { cause }),

@@ -19,7 +19,7 @@ use num_bigint::BigInt;
 
 use super::number;
 use super::text::Text;
-use crate::grouped::grouped;
+use crate::ground::grouped;
 
 /// Longest encoded key, in bytes: the cluster's limit for names.
 pub const KEY_BYTES_MAX: usize = 1024;
@@ -58,7 +58,7 @@ pub enum Part {
 /// A key in its encoded form, which also determines equality, order and hash.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    bytes: Arc<[u8]>,
+    pub(super) bytes: Arc<[u8]>,
 }
 
 /// A prefix of encoded keys.

@@ -4,9 +4,8 @@ use holdfast_proto::v1 as proto;
 
 use super::key::Prefix;
 use super::value::Variable;
-use crate::client::Client;
-use crate::error::{Error, Header};
-use crate::stream::Parts;
+use crate::engine::{Client, Parts};
+use crate::ground::{Error, Header};
 
 /// A stream of variables by key, all at one revision. Dropping it ends the listing.
 #[derive(Debug)]

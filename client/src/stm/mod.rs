@@ -43,17 +43,15 @@
 //!
 //! # Where things are
 //! `key` the canonical encoding of keys, with `number` and `text` · `literal` keys as Python literals ·
-//! `value` variables and their values · `copies` local copies · `commit` one commit, sent until its outcome
-//! is known · `transact` transactions, with `transaction` for one run and `queue` to order those of one
-//! program · `listing` all variables at one revision.
+//! `value` variables and their values · `local_copy` local copies · `commit` one commit, sent until its outcome
+//! is known · `transact` transactions, with `transaction` for one run · `listing` all variables at one revision.
 
 mod commit;
-mod copies;
 mod key;
 mod listing;
 mod literal;
+mod local_copy;
 mod number;
-mod queue;
 mod text;
 mod transact;
 mod transaction;
@@ -62,23 +60,19 @@ mod value;
 use std::future::Future;
 use std::time::Duration;
 
-use holdfast_proto::v1 as proto;
+use crate::api::LockFence;
+use crate::engine::{Client, numbered};
+use crate::ground::Error;
 
-pub use commit::{Commit, CommitError, Conflict, Plan};
-pub use copies::{Collection, Member, Value, Writes};
+pub use commit::{Commit, CommitError, Conflict, Plan, Writes};
 pub use key::{KEY_BYTES_MAX, Key, KeyError, Part, Prefix};
 pub use listing::Listing;
+pub use local_copy::{Collection, Member, Value};
 pub use num_bigint::BigInt;
-pub(crate) use queue::Queue;
 pub use text::Text;
 pub use transact::{TransactError, TransactOptions};
 pub use transaction::{Interrupt, Isolation, Transaction};
 pub use value::{Codec, CodecError, Content, Snapshot, Variable};
-
-use crate::client::Client;
-use crate::error::Error;
-use crate::locks::LockFence;
-use crate::numbers::numbered;
 
 /// How long a commit may take before it is given up, if it is certain that it was not applied.
 const BUDGET: Duration = Duration::from_millis(250);

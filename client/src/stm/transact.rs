@@ -1,29 +1,25 @@
-//! Transactions: a function that reads and writes variables, run until what it did could be applied at once.
+//! Transactions: a function that reads and writes variables, run again until its writes can be applied atomically.
 //!
-//! The model: each run (`transaction`) reads the cluster, and writes are kept until it ends. Then one commit
-//! compares what was read and writes what was written. If something has moved, the function runs again.
+//! The model: each run (`transaction`) reads from the cluster and buffers its writes. Then one commit compares
+//! the reads and applies the writes. If a variable has changed, the function runs again.
 //!
 //! Invariants:
-//! - The writes of at most one run are applied, and of that run all or none.
-//! - Transactions of one client and its clones that touch the same variables commit one after the other; which
-//!   is for speed alone (`queue`).
+//! - The writes of at most one run are applied, completely or not at all.
+//! - Transactions of one client and its clones that touch the same variables commit one after the other
+//!   (`engine::key_queue`). This only makes them faster.
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
 use super::Store;
-use super::commit::{Commit, CommitError};
-use super::copies::Writes;
+use super::commit::{Commit, CommitError, Writes};
 use super::key::Key;
-use super::queue::{Footprint, Turn};
 use super::transaction::{Interrupt, Isolation, Run, Transaction};
 use super::value::Variable;
-use crate::client::Client;
-use crate::deadline::Deadline;
-use crate::error::{Cause, Error};
-use crate::state::ROUNDS_AT_ONCE;
-use crate::watch::{Event, WatchFilter, WatchOptions};
+use crate::api::{Event, ROUNDS_AT_ONCE, WatchFilter, WatchOptions};
+use crate::engine::{Client, Footprint, Turn};
+use crate::ground::{Cause, Deadline, Error};
 
 /// Pause after a conflict, doubled up to 64 times this, with jitter.
 const CONFLICT_PAUSE: Duration = Duration::from_micros(500);

@@ -12,13 +12,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::commit::{self, Plan};
-use super::copies::Writes;
+use super::commit::{self, Plan, Writes};
 use super::key::Key;
-use super::queue::{Footprint, Touch, Turn};
 use super::value::{CodecError, Content, Variable};
-use crate::client::Client;
-use crate::error::Error;
+use crate::engine::{Client, Footprint, Touch, Turn};
+use crate::ground::Error;
 
 /// The isolation levels of a transaction, as in etcd's software transactional memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -91,7 +89,7 @@ impl Transaction {
         beforehand: &Footprint,
     ) -> Result<Transaction, Error> {
         let mut run = Run { has_done_nothing: beforehand.is_empty(), ..Run::default() };
-        let keys: Vec<Key> = beforehand.keys().cloned().collect();
+        let keys: Vec<Key> = beforehand.keys().map(|key| Key::from_bytes(key)).collect();
         if !keys.is_empty() && isolation != Isolation::ReadCommitted {
             match commit::read(&client, &keys, false).await {
                 Ok((revision, found)) => {
@@ -122,7 +120,7 @@ impl Transaction {
                 return Ok(read.content.clone());
             }
         }
-        self.stand_in_line(key).await;
+        self.wait_in_queue(key).await;
         self.fetch(std::slice::from_ref(key)).await?;
         Ok(self.run().reads.get(key).and_then(|read| read.content.clone()))
     }
@@ -164,10 +162,10 @@ impl Transaction {
     }
 
     /// Before the first run reads anything: later, waiting would only make older what was read.
-    async fn stand_in_line(&self, key: &Key) {
+    async fn wait_in_queue(&self, key: &Key) {
         let is_first = std::mem::take(&mut self.run().has_done_nothing);
         if is_first && self.keeps_reads() {
-            let turn = self.client.queue().join(self.client.shared_namespace(), key).await;
+            let turn = self.client.queue().join(self.client.shared_namespace(), &key.bytes).await;
             self.run().turn = turn;
         }
     }
@@ -273,8 +271,8 @@ impl Run {
 
     pub(super) fn footprint(&self) -> Footprint {
         let mut footprint: Footprint =
-            self.reads.keys().map(|key| (key.clone(), Touch::Reads)).collect();
-        footprint.extend(self.writes.keys().map(|key| (key.clone(), Touch::Writes)));
+            self.reads.keys().map(|key| (key.bytes.clone(), Touch::Reads)).collect();
+        footprint.extend(self.writes.keys().map(|key| (key.bytes.clone(), Touch::Writes)));
         footprint
     }
 

@@ -13,13 +13,12 @@ use tokio::time::Instant;
 
 use super::ClusterStore;
 use super::load::is_worth_another;
-use crate::deadline::Deadline;
-use crate::error::Error as CallError;
+use crate::engine::Parts;
+use crate::ground::{Deadline, Error as CallError};
 use crate::persistence::error::Error;
 use crate::persistence::id::Id;
 use crate::persistence::record::own_metadata;
 use crate::persistence::store::{Filter, Listed};
-use crate::stream::Parts;
 
 type Response = proto::ListStoredObjectsResponse;
 

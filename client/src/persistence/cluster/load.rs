@@ -6,13 +6,12 @@ use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
 
 use super::{ClusterStore, Progress, Session};
-use crate::deadline::Deadline;
-use crate::error::Error as CallError;
+use crate::engine::Parts;
+use crate::ground::{Deadline, Error as CallError};
 use crate::persistence::error::Error;
 use crate::persistence::id::Id;
 use crate::persistence::record::{BODY_BYTES_MAX, Record};
 use crate::persistence::tree::{Growing, Stored, Tree};
-use crate::stream::Parts;
 
 /// Most objects that one request asks for.
 const IDS_MAX: usize = 65_536;

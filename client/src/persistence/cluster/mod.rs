@@ -35,12 +35,8 @@ use super::persistable::Persistable;
 use super::store::{Filter, Listed, Store};
 use super::tree::Tree;
 use super::uri::Uri;
-use crate::client::Client;
-use crate::config::ClientConfig;
-use crate::credential::Credential;
-use crate::home::ClusterId;
-use crate::numbers::{Numbered, Sort, numbered};
-use crate::rpc::Write;
+use crate::engine::{Client, ClusterId, Credential, Numbered, Sort, Write, numbered};
+use crate::ground::ClientConfig;
 
 /// How long a store waits for its cluster unless it is told otherwise: longer than an election, a restart or
 /// a short failure of a network, so that those who save jobs need not notice.
@@ -228,7 +224,7 @@ impl Session {
     /// Whether an id is of a cluster that another one has replaced.
     fn is_foreign(&self, id: Id) -> bool {
         let named = proto::ObjectRecord { id: id.get(), ..Default::default() };
-        self.client.pool().home_of(&named).is_err()
+        self.client.pool().cluster_of(&named).is_err()
     }
 }
 

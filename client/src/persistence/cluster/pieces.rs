@@ -61,8 +61,8 @@ impl<'a> Queue<'a> {
         let piece = self.pieces.get(place)?;
         let on_the_way: usize = self.in_flight.iter().sum();
         let bytes = piece.bytes();
-        let has_room = self.in_flight.len() < WINDOW_PIECES && on_the_way + bytes <= WINDOW_BYTES;
-        has_room.then(|| {
+        let fits = self.in_flight.len() < WINDOW_PIECES && on_the_way + bytes <= WINDOW_BYTES;
+        fits.then(|| {
             self.in_flight.push_back(bytes);
             (self.before + place + 1, piece)
         })
@@ -129,9 +129,9 @@ struct Batches {
 
 impl Batches {
     fn add(&mut self, place: usize, bytes: usize) {
-        let has_room =
+        let fits =
             |batch: &&mut Vec<usize>| batch.len() < OBJECTS_MAX && self.bytes + bytes <= BYTES_MAX;
-        match self.batches.last_mut().filter(has_room) {
+        match self.batches.last_mut().filter(fits) {
             Some(batch) => {
                 batch.push(place);
                 self.bytes += bytes;

@@ -25,13 +25,12 @@ use tonic::{Status, Streaming};
 
 use super::pieces::{Piece, Queue, WINDOW_PIECES, body_bytes, plan};
 use super::{Progress, Session};
-use crate::deadline::Deadline;
-use crate::endpoint::Endpoint;
-use crate::error::{Answer, Attempt, Cause, Error, Header, Refusal, spoils_connection};
-use crate::home::ClusterId;
+use crate::engine::{
+    Answer, ClusterId, Connection, Endpoint, Refusal, SILENCE, meant_for, spoils_connection, stub,
+};
+use crate::ground::{Attempt, Cause, Deadline, Error, Header};
 use crate::persistence::id::Id;
 use crate::persistence::record::Record;
-use crate::rpc;
 
 /// Silence after which another node is tried: longer than an election, and than a slow disk takes for what
 /// is on its way.
@@ -62,7 +61,7 @@ pub(super) async fn run(
     let request =
         proto::OpenUploadRequest { context: None, namespace: namespace.clone(), idle_ms: 0 };
     let opened = session.prepare(request).await.map_err(halt)?;
-    let cluster = session.client.pool().home_of(&opened).map_err(Halt::Failed)?;
+    let cluster = session.client.pool().cluster_of(&opened).map_err(Halt::Failed)?;
     let upload_id = opened.upload_id;
     let hashes = BTreeMap::new();
     let mut upload = Upload { session, cluster, namespace, upload_id, records, progress, hashes };
@@ -140,7 +139,7 @@ impl Upload<'_> {
             return Err(attempts.unavailable(wait));
         }
         while !queue.is_done() {
-            if let Some(error) = pool.astray(self.cluster.as_ref()) {
+            if let Some(error) = pool.other_cluster(self.cluster.as_ref()) {
                 return Err(error);
             }
             for endpoint in pool.in_order() {
@@ -149,7 +148,7 @@ impl Upload<'_> {
                     broken = self.stream(&endpoint, &mut queue) => broken,
                     () = deadline.reached() => Broken::Answer(Answer::Unknown {
                         reason: None,
-                        message: crate::error::SILENCE.to_owned(),
+                        message: SILENCE.to_owned(),
                         header: None,
                     }),
                 };
@@ -189,8 +188,8 @@ impl Upload<'_> {
         let (send, requests) = mpsc::channel(WINDOW_PIECES);
         // The node may answer only once it has got something.
         self.fill(queue, &send);
-        let mut client = rpc::client!(objects_client::ObjectsClient, connection.channel.clone());
-        let requests = rpc::meant_for(self.cluster.as_ref(), ReceiverStream::new(requests));
+        let mut client = stub!(objects_client::ObjectsClient, connection.channel.clone());
+        let requests = meant_for(self.cluster.as_ref(), ReceiverStream::new(requests));
         let opening = client.upload(requests);
         let mut responses = match timely(opening).await {
             Ok(opened) => opened.into_inner(),
@@ -287,11 +286,7 @@ enum Broken {
     Answer(Answer),
 }
 
-fn broken(
-    endpoint: &Endpoint,
-    connection: &crate::endpoint::Connection,
-    status: &Status,
-) -> Broken {
+fn broken(endpoint: &Endpoint, connection: &Connection, status: &Status) -> Broken {
     if spoils_connection(status) {
         endpoint.forget(connection);
     }

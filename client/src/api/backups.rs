@@ -1,0 +1,89 @@
+//! Backups of the whole cluster.
+
+use holdfast_proto::v1 as proto;
+
+use crate::engine::{Client, Parts, numbered};
+use crate::ground::Error;
+
+/// Backups of all namespaces. Cloning is cheap.
+#[derive(Debug, Clone)]
+pub struct Backups {
+    client: Client,
+}
+
+/// A backup file on its way from a node. Dropping it ends the backup.
+#[derive(Debug)]
+pub struct Backup(Parts<proto::TakeBackupResponse>);
+
+/// The next bytes of a backup file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupPart {
+    /// To be appended to the file.
+    pub data: Vec<u8>,
+    /// How much of the state has arrived, before compression.
+    pub done_bytes: u64,
+    /// The size of the state, before compression.
+    pub total_bytes: u64,
+}
+
+impl Client {
+    /// Backups of the whole cluster.
+    #[must_use]
+    pub fn backups(&self) -> Backups {
+        Backups { client: self.clone() }
+    }
+}
+
+impl Backups {
+    /// Begins a backup at one revision, while writes continue. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn take(&self) -> Result<Backup, Error> {
+        let read = self.client.read_options();
+        let opened = self.client.read(proto::TakeBackupRequest { read }).await?;
+        Ok(Backup(Parts::new("the backup", opened, self.client.pool())))
+    }
+
+    /// Tells the cluster that a backup has been stored, for its status and metrics. Safe to repeat.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UPGRADE_PENDING` while a node runs an older release.
+    pub async fn note(&self) -> Result<(), Error> {
+        self.client.administer(proto::NoteBackupRequest {}).await.map(drop)
+    }
+
+    /// The time of the last [`Backups::note`], in milliseconds since 1970; `None` if there was none.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn last_unix_ms(&self) -> Result<Option<u64>, Error> {
+        let read = self.client.read_options();
+        let unix_ms = self.client.read(proto::GetLastBackupRequest { read }).await?.unix_ms;
+        Ok((unix_ms > 0).then_some(unix_ms))
+    }
+}
+
+impl Backup {
+    /// The next part; `None` when the file is complete.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if the stream broke; refused as `SLOW_READER` if it was not read for 10 s, or
+    /// as `COPY_DAMAGED`. Begin a new backup then.
+    pub async fn next(&mut self) -> Result<Option<BackupPart>, Error> {
+        Ok(self.0.next().await?.map(|part| {
+            let proto::TakeBackupResponse { data, done_bytes, total_bytes, .. } = part;
+            BackupPart { data, done_bytes, total_bytes }
+        }))
+    }
+}
+
+numbered! {
+    TakeBackupRequest {}
+    TakeBackupResponse {}
+    NoteBackupRequest {}
+    NoteBackupResponse {}
+    GetLastBackupRequest {}
+    GetLastBackupResponse {}
+}

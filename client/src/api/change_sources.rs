@@ -1,0 +1,360 @@
+//! Change sources: each is owned by at most one live master.
+//!
+//! Every grant has a *token*, the revision that granted it, which rises with every grant and is
+//! never reused. A write that carries the token as its [`Fence`](crate::Fence) is refused once the claim has
+//! moved on.
+//!
+//! Change sources of one *group* belong to one master, all or none: what is said here of one of them
+//! happens to all, in one step and under one token.
+
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+
+use crate::engine::{Client, Numbered, Sort, numbered};
+use crate::ground::Error;
+
+/// The change sources of one namespace. See [`Client::change_sources`](crate::Client::change_sources).
+#[derive(Debug, Clone)]
+pub struct ChangeSources {
+    client: Client,
+}
+
+/// A change source.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeSource {
+    /// Positive and never reused.
+    pub id: i64,
+    /// Its name, unique within the namespace.
+    pub name: String,
+    /// Its owner; `None` if it is free.
+    pub claimant: Option<Claimant>,
+    /// Its group. All change sources of a group have the same owner and token.
+    pub group: Option<String>,
+}
+
+/// The owner of a change source.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Claimant {
+    /// The id of the owner.
+    pub master: i64,
+    /// The owner's name.
+    pub master_name: String,
+    /// The revision that granted the claim.
+    pub token: u64,
+    /// The lease that the claim depends on; `None` for a claim without a lease.
+    pub lease: Option<u64>,
+    /// Time until the lease expires by the cluster's clock; zero without a lease.
+    pub lease_remaining: Duration,
+}
+
+/// The result of a claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Claimed {
+    /// The change source was granted under this token.
+    Granted {
+        /// Proof of the claim, for [`Fence`](crate::Fence) and [`ChangeSources::release`].
+        token: u64,
+    },
+    /// Another lease or master owns it; nothing changed.
+    AlreadyClaimed(Claimant),
+}
+
+/// The result of a claim that waits until the change source is free.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Awaited {
+    /// The change source was granted under this token.
+    Granted {
+        /// Proof of the claim, for [`Fence`](crate::Fence) and [`ChangeSources::release`].
+        token: u64,
+    },
+    /// Another lease or master owns it; the lease waits in line.
+    Waiting {
+        /// The number of leases ahead of this one.
+        ahead: u64,
+    },
+}
+
+impl Client {
+    /// Change sources and their owners.
+    #[must_use]
+    pub fn change_sources(&self) -> ChangeSources {
+        ChangeSources { client: self.clone() }
+    }
+}
+
+impl ChangeSources {
+    /// Returns the id of a change source, and creates the change source, unowned, if it does not exist.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
+        let request = proto::FindChangeSourceIdRequest {
+            context: None,
+            namespace: self.namespace(),
+            name: name.to_owned(),
+        };
+        Ok(self.client.write(request).await?.changesource_id)
+    }
+
+    /// Gives a change source to a master, which needs no lease (Buildbot's own claim). Changes nothing if
+    /// the change source is already owned, even by the same master.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE` or `UNKNOWN_MASTER`.
+    pub async fn set_master(&self, change_source: i64, master: i64) -> Result<Claimed, Error> {
+        let response = self.set(change_source, Some(master)).await?;
+        match response.outcome {
+            Some(proto::set_change_source_master_response::Outcome::Token(token)) => {
+                Ok(Claimed::Granted { token })
+            }
+            Some(proto::set_change_source_master_response::Outcome::AlreadyClaimed(claimant)) => {
+                Ok(Claimed::AlreadyClaimed(claimant.into()))
+            }
+            None => Err(Error::malformed("SetChangeSourceMaster", response.header.as_ref())),
+        }
+    }
+
+    /// Takes a change source from its current owner.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`.
+    pub async fn unset_master(&self, change_source: i64) -> Result<(), Error> {
+        self.set(change_source, None).await.map(drop)
+    }
+
+    /// Returns a change source, or `None` if it does not exist. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn get(&self, change_source: i64) -> Result<Option<ChangeSource>, Error> {
+        let request = proto::GetChangeSourceRequest {
+            read: self.client.read_options(),
+            namespace: self.namespace(),
+            changesource_id: change_source,
+            with_line: false,
+        };
+        Ok(self.client.read(request).await?.changesource.map(ChangeSource::from))
+    }
+
+    /// Returns the live leases that wait in line for a change source or its group, in the order in which they
+    /// will get it; `None` if the node that answers is of a release that does not tell. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn waiting(&self, change_source: i64) -> Result<Option<Vec<u64>>, Error> {
+        let request = proto::GetChangeSourceRequest {
+            read: self.client.read_options(),
+            namespace: self.namespace(),
+            changesource_id: change_source,
+            with_line: true,
+        };
+        Ok(self.client.read(request).await?.line.map(|line| line.lease_ids))
+    }
+
+    /// Lists the change sources of the namespace by id. `active` selects the owned (true) or the free ones
+    /// (false), `master` those of one owner. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn list(
+        &self,
+        active: Option<bool>,
+        master: Option<i64>,
+    ) -> Result<Vec<ChangeSource>, Error> {
+        let request = proto::ListChangeSourcesRequest {
+            read: self.client.read_options(),
+            namespace: self.namespace(),
+            active,
+            master_id: master,
+        };
+        let response = self.client.read(request).await?;
+        Ok(response.changesources.into_iter().map(ChangeSource::from).collect())
+    }
+
+    /// Claims a change source under a lease. Repeating the claim under the same lease returns the same
+    /// token. [`LeaseHolder::claim`](crate::LeaseHolder::claim) also checks that the lease is live.
+    ///
+    /// # Errors
+    /// As for any write; refused as `LEASE_LOST` if the lease has ended.
+    pub async fn claim(&self, lease: u64, change_source: i64) -> Result<Claimed, Error> {
+        let request = proto::ClaimRequest {
+            context: None,
+            namespace: self.namespace(),
+            changesource_id: change_source,
+            lease_id: lease,
+        };
+        let response = self.client.write(request).await?;
+        match response.outcome {
+            Some(proto::claim_response::Outcome::Token(token)) => Ok(Claimed::Granted { token }),
+            Some(proto::claim_response::Outcome::AlreadyClaimed(claimant)) => {
+                Ok(Claimed::AlreadyClaimed(claimant.into()))
+            }
+            None => Err(Error::malformed("Claim", response.header.as_ref())),
+        }
+    }
+
+    /// Releases a claim if it is still held under this token; returns whether it was.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`.
+    pub async fn release(&self, change_source: i64, token: u64) -> Result<bool, Error> {
+        let request = proto::ReleaseRequest {
+            context: None,
+            namespace: self.namespace(),
+            changesource_id: change_source,
+            token,
+        };
+        Ok(self.client.write(request).await?.released)
+    }
+
+    /// Claims a change source under a lease, or puts the lease in line for it. Repeating the call keeps the
+    /// place. Returns at once: a later grant appears in a watch. [`LeaseHolder::await_claim`] does both.
+    ///
+    /// [`LeaseHolder::await_claim`]: crate::LeaseHolder::await_claim
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`, `LEASE_LOST`, `TOO_MANY_CLAIMS`,
+    /// `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
+    pub async fn await_claim(&self, lease: u64, change_source: i64) -> Result<Awaited, Error> {
+        Ok(self.await_claim_at(lease, change_source).await?.0)
+    }
+
+    /// As [`ChangeSources::await_claim`], with the revision of the answer.
+    pub(crate) async fn await_claim_at(
+        &self,
+        lease: u64,
+        change_source: i64,
+    ) -> Result<(Awaited, u64), Error> {
+        let request = proto::AwaitClaimRequest {
+            context: None,
+            namespace: self.namespace(),
+            changesource_id: change_source,
+            lease_id: lease,
+        };
+        let response = self.client.write(request).await?;
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        match response.outcome {
+            Some(proto::await_claim_response::Outcome::Token(token)) => {
+                Ok((Awaited::Granted { token }, revision))
+            }
+            Some(proto::await_claim_response::Outcome::Waiting(proto::Waiting { ahead })) => {
+                Ok((Awaited::Waiting { ahead }, revision))
+            }
+            None => Err(Error::malformed("AwaitClaim", response.header.as_ref())),
+        }
+    }
+
+    /// Leaves the line; returns whether the lease was waiting. A claim that was granted in the meantime
+    /// stays.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`.
+    pub async fn stop_awaiting(&self, lease: u64, change_source: i64) -> Result<bool, Error> {
+        let request = proto::StopAwaitingRequest {
+            context: None,
+            namespace: self.namespace(),
+            changesource_id: change_source,
+            lease_id: lease,
+        };
+        Ok(self.client.write(request).await?.waited)
+    }
+
+    /// Puts a change source into a group, which is created with its first member. Without a group, removes
+    /// the change source from its group. Returns whether anything changed. A group has at most 256 members.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`, as `CHANGE_SOURCE_IN_USE` unless the
+    /// change source and the group to join are free, or as `TOO_MANY_MEMBERS`.
+    pub async fn set_group(&self, change_source: i64, group: Option<&str>) -> Result<bool, Error> {
+        let request = proto::SetGroupRequest {
+            context: None,
+            namespace: self.namespace(),
+            changesource_id: change_source,
+            group: group.map(str::to_owned),
+        };
+        Ok(self.client.write(request).await?.changed)
+    }
+
+    fn namespace(&self) -> String {
+        self.client.namespace().to_owned()
+    }
+
+    async fn set(
+        &self,
+        change_source: i64,
+        master: Option<i64>,
+    ) -> Result<proto::SetChangeSourceMasterResponse, Error> {
+        let request = proto::SetChangeSourceMasterRequest {
+            context: None,
+            namespace: self.namespace(),
+            changesource_id: change_source,
+            master_id: master,
+        };
+        self.client.write(request).await
+    }
+}
+
+impl From<proto::ChangeSource> for ChangeSource {
+    fn from(source: proto::ChangeSource) -> ChangeSource {
+        ChangeSource {
+            id: source.changesource_id,
+            name: source.name,
+            claimant: source.claimant.map(Claimant::from),
+            group: Some(source.group).filter(|group| !group.is_empty()),
+        }
+    }
+}
+
+impl From<proto::Claimant> for Claimant {
+    fn from(claimant: proto::Claimant) -> Claimant {
+        Claimant {
+            master: claimant.master_id,
+            master_name: claimant.master_name,
+            token: claimant.token,
+            lease: (claimant.lease_id != 0).then_some(claimant.lease_id),
+            lease_remaining: Duration::from_millis(claimant.lease_remaining_ms),
+        }
+    }
+}
+
+numbered! {
+    ChangeSource { changesource_id: ChangeSource; claimant }
+    Claimant { master_id: Master, lease_id: Lease }
+    FindChangeSourceIdRequest {}
+    FindChangeSourceIdResponse { changesource_id: ChangeSource }
+    SetChangeSourceMasterRequest { changesource_id: ChangeSource, master_id: Master }
+    SetChangeSourceMasterResponse { ; outcome }
+    GetChangeSourceRequest { changesource_id: ChangeSource }
+    GetChangeSourceResponse { ; changesource }
+    ListChangeSourcesRequest { master_id: Master }
+    ListChangeSourcesResponse { ; changesources }
+    ClaimRequest { changesource_id: ChangeSource, lease_id: Lease }
+    ClaimResponse { ; outcome }
+    ReleaseRequest { changesource_id: ChangeSource }
+    ReleaseResponse {}
+    AwaitClaimRequest { changesource_id: ChangeSource, lease_id: Lease }
+    AwaitClaimResponse {}
+    StopAwaitingRequest { changesource_id: ChangeSource, lease_id: Lease }
+    StopAwaitingResponse {}
+    SetGroupRequest { changesource_id: ChangeSource }
+    SetGroupResponse {}
+}
+
+impl Numbered for proto::set_change_source_master_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Token(_) => {}
+            Self::AlreadyClaimed(claimant) => claimant.numbers(each),
+        }
+    }
+}
+
+impl Numbered for proto::claim_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Token(_) => {}
+            Self::AlreadyClaimed(claimant) => claimant.numbers(each),
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! The cluster itself: what its nodes know, and who its members are.
+//!
+//! Changes of membership have no session. They are made so that repeating them does no harm, and
+//! are sent again while their outcome is unknown; a refusal that follows a lost copy proves nothing
+//! and is reported as an unknown outcome.
+
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+
+use crate::engine::{Client, numbered};
+use crate::ground::{Error, Header};
+
+/// The cluster that a client talks to.
+#[derive(Debug, Clone)]
+pub struct Cluster {
+    client: Client,
+}
+
+/// The status of one node, as that node reports it without asking others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeStatus {
+    /// The node that answered, with cluster, term and leader.
+    pub header: Header,
+    /// Its Raft role.
+    pub role: Role,
+    /// Whether it can currently serve linearizable calls.
+    pub ready: bool,
+    /// Raft index of its last log entry.
+    pub last_log_index: u64,
+    /// Raft index of the last entry it has applied.
+    pub applied_index: u64,
+    /// Raft index up to which its log has been purged.
+    pub purged_index: u64,
+    /// The cluster's clock in its applied state, in milliseconds.
+    pub clock_ms: u64,
+    /// The members in its applied state.
+    pub members: Vec<Member>,
+    /// Active alarms, one line each.
+    pub alarms: Vec<String>,
+    /// Number of change sources in all namespaces.
+    pub change_sources: u32,
+    /// Number of those that are owned.
+    pub change_sources_owned: u32,
+    /// Number of masters with a live lease.
+    pub masters_alive: u32,
+    /// Version of the node.
+    pub version: String,
+    /// Digest of the state at `applied_index`, 32 bytes.
+    pub state_digest: Vec<u8>,
+    /// Wall-clock time at which the leader was elected, in milliseconds since 1970; 0 if unknown. For
+    /// display only.
+    pub leader_since_unix_ms: u64,
+    /// Number of log syncs since the node started.
+    pub log_syncs: u64,
+    /// Number of log entries appended since the node started.
+    pub log_entries: u64,
+    /// Number of requests proposed since the node started.
+    pub requests_proposed: u64,
+    /// Number of snapshots sent since the node started.
+    pub snapshots_sent: u64,
+    /// Number of snapshots installed since the node started.
+    pub snapshots_installed: u64,
+    /// Number of open watches on this node.
+    pub watches: u32,
+}
+
+/// The Raft role of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// A role that this library does not know.
+    Unknown,
+    /// Proposes entries.
+    Leader,
+    /// Votes and follows.
+    Follower,
+    /// Asks for votes.
+    Candidate,
+    /// Follows without a vote.
+    Learner,
+}
+
+/// A member of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// The node.
+    pub node_id: u64,
+    /// Where clients reach it, as `host:port`.
+    pub client_endpoint: String,
+    /// Where other nodes reach it, as `host:port`.
+    pub peer_endpoint: String,
+    /// Whether it has a vote.
+    pub voter: bool,
+    /// Whether it leads.
+    pub leader: bool,
+    /// Last log index known to be replicated to it. Only the leader reports it; 0 from other nodes.
+    pub matched_index: u64,
+    /// Time since the leader last heard from it. Only the leader reports it.
+    pub silent: Option<Duration>,
+}
+
+/// The members of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Members {
+    /// Who answered; names cluster, term and leader.
+    pub header: Header,
+    /// The members, by node id.
+    pub members: Vec<Member>,
+}
+
+/// A node that wants to join.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinRequest {
+    /// The requested node id; 0 lets the cluster choose.
+    pub node_id: u64,
+    /// Random number, created once for each data directory. Repeating a join with the same number changes
+    /// nothing.
+    pub incarnation: u64,
+    /// Where clients reach it, as `host:port`.
+    pub client_endpoint: String,
+    /// Where other nodes reach it, as `host:port`.
+    pub peer_endpoint: String,
+    /// Whether it stays a learner, without a vote.
+    pub learner_only: bool,
+}
+
+/// A node that has joined.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Joined {
+    /// Its node id.
+    pub node_id: u64,
+    /// The id of the cluster, a UUID in text form.
+    pub cluster_id: String,
+}
+
+impl Client {
+    /// The cluster itself: status and members.
+    #[must_use]
+    pub fn cluster(&self) -> Cluster {
+        Cluster { client: self.clone() }
+    }
+}
+
+impl Cluster {
+    /// Asks the node at this address (`host:port`, not necessarily a known one) for its status. Asks once,
+    /// within the client's call time-out, and no other node.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] with the reason why it did not answer.
+    pub async fn status(&self, endpoint: &str) -> Result<NodeStatus, Error> {
+        let response = self.client.ask(endpoint, proto::StatusRequest {}).await?;
+        Ok(NodeStatus::from(response))
+    }
+
+    /// Asks the node at this address to judge the whole cluster, from reports that it gathers from the other
+    /// nodes. Needs no quorum. Asks once, like [`Cluster::status`].
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] with the reason why it did not answer; refused as `UNIMPLEMENTED` by a release
+    /// before 0.3.
+    pub async fn health(&self, endpoint: &str) -> Result<proto::ClusterHealth, Error> {
+        let response = self.client.ask(endpoint, proto::GetHealthRequest {}).await?;
+        Ok(response.health.unwrap_or_default())
+    }
+
+    /// Lists the members. Linearizable, so it needs a quorum.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn members(&self) -> Result<Members, Error> {
+        self.members_with(false).await
+    }
+
+    /// Lists the members as one node knows them; the list may be out of date.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn members_local(&self) -> Result<Members, Error> {
+        self.members_with(true).await
+    }
+
+    /// Adds a node as a learner. It becomes a voter once it has caught up, unless it asked to stay a
+    /// learner.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn join(&self, request: JoinRequest) -> Result<Joined, Error> {
+        let request = proto::JoinRequest {
+            node_id: request.node_id,
+            incarnation: request.incarnation,
+            client_endpoint: request.client_endpoint,
+            peer_endpoint: request.peer_endpoint,
+            learner_only: request.learner_only,
+        };
+        let response = self.client.administer(request).await?;
+        Ok(Joined { node_id: response.node_id, cluster_id: response.cluster_id })
+    }
+
+    /// Removes a node from the cluster.
+    ///
+    /// # Errors
+    /// As for any write; refused as `QUORUM_AT_RISK` if the remaining nodes could not commit.
+    pub async fn remove(&self, node_id: u64) -> Result<(), Error> {
+        self.client.administer(proto::RemoveMemberRequest { node_id }).await.map(drop)
+    }
+
+    /// Moves leadership to this voter, or without one to the voter that is most up to date.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn move_lead(&self, node_id: Option<u64>) -> Result<(), Error> {
+        let request = proto::MoveLeadRequest { node_id: node_id.unwrap_or(0) };
+        self.client.administer(request).await.map(drop)
+    }
+
+    async fn members_with(&self, local: bool) -> Result<Members, Error> {
+        let request = proto::ListMembersRequest { read: Some(proto::ReadOptions { local }) };
+        let response = self.client.read(request).await?;
+        Ok(Members {
+            header: response.header.as_ref().map(Header::from).unwrap_or_default(),
+            members: response.members.into_iter().map(Member::from).collect(),
+        })
+    }
+}
+
+impl From<proto::StatusResponse> for NodeStatus {
+    fn from(status: proto::StatusResponse) -> NodeStatus {
+        NodeStatus {
+            role: Role::from(status.role()),
+            header: status.header.as_ref().map(Header::from).unwrap_or_default(),
+            ready: status.ready,
+            last_log_index: status.last_log_index,
+            applied_index: status.applied_index,
+            purged_index: status.purged_index,
+            clock_ms: status.clock_ms,
+            members: status.members.into_iter().map(Member::from).collect(),
+            alarms: status.alarms,
+            change_sources: status.changesources,
+            change_sources_owned: status.changesources_owned,
+            masters_alive: status.masters_alive,
+            version: status.version,
+            state_digest: status.state_digest,
+            leader_since_unix_ms: status.leader_since_unix_ms,
+            log_syncs: status.log_syncs,
+            log_entries: status.log_entries,
+            requests_proposed: status.requests_proposed,
+            snapshots_sent: status.snapshots_sent,
+            snapshots_installed: status.snapshots_installed,
+            watches: status.watches,
+        }
+    }
+}
+
+impl From<proto::Role> for Role {
+    fn from(role: proto::Role) -> Role {
+        match role {
+            proto::Role::Unspecified => Role::Unknown,
+            proto::Role::Leader => Role::Leader,
+            proto::Role::Follower => Role::Follower,
+            proto::Role::Candidate => Role::Candidate,
+            proto::Role::Learner => Role::Learner,
+        }
+    }
+}
+
+impl From<proto::Member> for Member {
+    fn from(member: proto::Member) -> Member {
+        Member {
+            node_id: member.node_id,
+            client_endpoint: member.client_endpoint,
+            peer_endpoint: member.peer_endpoint,
+            voter: member.voter,
+            leader: member.leader,
+            matched_index: member.matched_index,
+            silent: member.silent_ms.map(Duration::from_millis),
+        }
+    }
+}
+
+numbered! {
+    OpenSessionRequest {}
+    OpenSessionResponse {}
+    // Whoever keeps or closes a session knows its cluster.
+    KeepSessionRequest {}
+    KeepSessionResponse {}
+    CloseSessionRequest {}
+    CloseSessionResponse {}
+    StatusRequest {}
+    StatusResponse { ; members }
+    Member { node_id: Node }
+    GetHealthRequest {}
+    GetHealthResponse {}
+    ListMembersRequest {}
+    ListMembersResponse { ; members }
+    JoinRequest {}
+    JoinResponse { node_id: Node }
+    RemoveMemberRequest { node_id: Node }
+    RemoveMemberResponse {}
+    MoveLeadRequest { node_id: Node }
+    MoveLeadResponse {}
+}

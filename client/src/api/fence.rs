@@ -1,0 +1,55 @@
+//! Fences: proof of a claim or a lock, which the cluster checks when it applies a write.
+
+use holdfast_proto::v1 as proto;
+
+use crate::engine::{Field as _, Numbered, Sort};
+
+/// Proof of ownership of a change source, checked when a write is applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fence {
+    /// The change source.
+    pub change_source: i64,
+    /// The token of the claim.
+    pub token: u64,
+}
+
+/// Proof that a lock is held, checked when a write is applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LockFence {
+    /// The name of the lock.
+    pub lock: String,
+    /// The token of the grant.
+    pub token: u64,
+}
+
+/// Any proof that a write can carry: a [`Fence`] of a change source, or a [`LockFence`].
+#[derive(Debug, Clone)]
+pub struct AnyFence(pub(crate) proto::Fence);
+
+impl From<Fence> for AnyFence {
+    fn from(fence: Fence) -> AnyFence {
+        AnyFence(fence.into())
+    }
+}
+
+impl From<LockFence> for AnyFence {
+    fn from(LockFence { lock, token }: LockFence) -> AnyFence {
+        AnyFence(proto::Fence { changesource_id: 0, token, lock })
+    }
+}
+
+impl From<Fence> for proto::Fence {
+    fn from(Fence { change_source, token }: Fence) -> proto::Fence {
+        proto::Fence { changesource_id: change_source, token, lock: String::new() }
+    }
+}
+
+impl Numbered for proto::Fence {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self.lock.is_empty() {
+            true => self.changesource_id.each(Sort::ChangeSource, each),
+            // A lock has no id that another cluster could not have.
+            false => self.token.each(Sort::Revision, each),
+        }
+    }
+}

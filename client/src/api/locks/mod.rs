@@ -1,0 +1,205 @@
+//! Locks: names that one program, or a few, may hold at a time.
+
+pub(super) mod usage;
+pub(super) mod watch;
+
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+
+use self::usage::LockUse;
+use self::watch::LockWatch;
+use super::masters::Lease;
+use crate::engine::{Client, Numbered, Sort, numbered};
+use crate::ground::Error;
+
+/// How long a lock outlives its holder if the holder does not say.
+const TTL: Duration = Duration::from_secs(10);
+
+/// Locks of one namespace. Cloning is cheap.
+#[derive(Debug, Clone)]
+pub struct Locks {
+    pub(crate) client: Client,
+}
+
+/// How many can hold a lock at a time. All who use a lock must name the same slots.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Slots {
+    /// So many, from 1 to 1,024.
+    Count(u32),
+    /// One for each name. The names are all different.
+    Named(Vec<String>),
+}
+
+/// How a lock is held. Start from `LockOptions::default()`: one slot, 10 s, no grace.
+#[derive(Debug, Clone)]
+pub struct LockOptions {
+    /// How many can hold it.
+    pub slots: Slots,
+    /// How long the lock stays taken after its holder has died, 500 ms to 24 h.
+    pub ttl: Duration,
+    /// How long it stays taken after a node has seen its holder's connection break: 500 ms to `ttl`, or zero for
+    /// the whole ttl. See [`LeaseHolder::open_with_grace`](crate::LeaseHolder::open_with_grace) for the risk.
+    pub grace: Duration,
+}
+
+impl Default for LockOptions {
+    fn default() -> LockOptions {
+        LockOptions { slots: Slots::Count(1), ttl: TTL, grace: Duration::ZERO }
+    }
+}
+
+/// A slot of a lock, as it was granted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Grant {
+    /// The fencing token. It rises with every grant of the lock.
+    pub token: u64,
+    /// The slot, from 0 on.
+    pub slot: u32,
+}
+
+/// A lock that is held or waited for. [`LockUse`] also tells by whom.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lock {
+    /// Its name.
+    pub name: String,
+    /// How many can hold it.
+    pub slots: Slots,
+    /// Who holds it.
+    pub holders: Vec<LockHolder>,
+    /// The leases that wait for it, in the order in which they will get it.
+    pub waiting: Vec<u64>,
+}
+
+/// Who holds a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LockHolder {
+    /// The grant.
+    pub grant: Grant,
+    /// The lease that holds it.
+    pub lease: u64,
+    /// Time until the lease expires, unless it is renewed.
+    pub remaining: Duration,
+}
+
+impl Client {
+    /// Locks and their holders.
+    #[must_use]
+    pub fn locks(&self) -> Locks {
+        Locks { client: self.clone() }
+    }
+}
+
+impl Locks {
+    /// Returns a lock, or `None` if nobody holds it or waits for it. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn get(&self, name: &str) -> Result<Option<Lock>, Error> {
+        Ok(self.describe(name).await?.map(Lock::from))
+    }
+
+    /// Lists the locks that are held or waited for, by name.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn list(&self) -> Result<Vec<Lock>, Error> {
+        Ok(self.describe_all().await?.into_iter().map(Lock::from).collect())
+    }
+
+    /// As [`Locks::get`], with the capacity and with who holds and waits.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn describe(&self, name: &str) -> Result<Option<LockUse>, Error> {
+        let (read, namespace) = (self.client.read_options(), self.namespace());
+        let request = proto::GetLockRequest { read, namespace, name: name.to_owned() };
+        Ok(self.client.read(request).await?.lock.map(LockUse::from))
+    }
+
+    /// As [`Locks::list`], with the capacities and with who holds and waits.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn describe_all(&self) -> Result<Vec<LockUse>, Error> {
+        let (mut locks, mut after_name) = (Vec::<LockUse>::new(), String::new());
+        loop {
+            let (read, namespace) = (self.client.read_options(), self.namespace());
+            let request = proto::ListLocksRequest { read, namespace, after_name };
+            let page = self.client.read(request).await?;
+            locks.extend(page.locks.into_iter().map(LockUse::from));
+            match locks.last() {
+                Some(last) if page.more => after_name = last.name.clone(),
+                Some(_) | None => return Ok(locks),
+            }
+        }
+    }
+
+    /// Watches one lock, or all of them, from a revision on; `None` means from now on.
+    ///
+    /// # Errors
+    /// As [`Client::watch`].
+    pub async fn watch(
+        &self,
+        name: Option<&str>,
+        from_revision: Option<u64>,
+    ) -> Result<LockWatch, Error> {
+        LockWatch::open(self.client.clone(), name, from_revision).await
+    }
+
+    /// Frees the slot that is held under this token; returns whether there was one. The holder keeps its
+    /// lease, and learns of the loss only when a write under the token is refused.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn release(&self, name: &str, token: u64) -> Result<bool, Error> {
+        let (namespace, name) = (self.namespace(), name.to_owned());
+        let request = proto::ReleaseLockRequest { context: None, namespace, name, token };
+        Ok(self.client.write(request).await?.released)
+    }
+
+    pub(crate) async fn open_lease(&self, ttl: Duration, grace: Duration) -> Result<Lease, Error> {
+        let [ttl_ms, grace_ms] =
+            [ttl, grace].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let request = proto::OpenLockLeaseRequest {
+            context: None,
+            namespace: self.namespace(),
+            ttl_ms,
+            grace_ms,
+        };
+        let id = self.client.write(request).await?.lease_id;
+        Ok(Lease { id, master: 0, ttl: Duration::from_millis(ttl_ms) })
+    }
+
+    fn namespace(&self) -> String {
+        self.client.namespace().to_owned()
+    }
+}
+
+numbered! {
+    Lock { waiting_lease_ids: Lease; holders }
+    LockHolder { lease_id: Lease, token: Revision }
+    OpenLockLeaseRequest {}
+    OpenLockLeaseResponse { lease_id: Lease }
+    AcquireRequest { lease_id: Lease }
+    AcquireResponse { ; outcome }
+    LockGranted { token: Revision }
+    // A token names a grant of its lock, and no other cluster has the same.
+    ReleaseLockRequest { token: Revision }
+    ReleaseLockResponse {}
+    StopWaitingRequest { lease_id: Lease }
+    StopWaitingResponse {}
+    GetLockRequest {}
+    GetLockResponse { ; lock }
+    ListLocksRequest {}
+    ListLocksResponse { ; locks }
+}
+
+impl Numbered for proto::acquire_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Granted(granted) => granted.numbers(each),
+            Self::Waiting(_) | Self::Taken(_) => {}
+        }
+    }
+}

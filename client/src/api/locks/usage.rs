@@ -1,0 +1,107 @@
+//! Who holds a lock and who waits for it.
+
+use std::time::{Duration, SystemTime};
+
+use holdfast_proto::v1 as proto;
+
+use super::{Grant, Lock, LockHolder, Slots};
+
+/// A lock that is held or waited for, with all that its holders and waiters have said about themselves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LockUse {
+    /// Its name.
+    pub name: String,
+    /// How many can hold it. With a capacity: the capacity, but at most 1,024.
+    pub slots: Slots,
+    /// The number of its units, while a holder or waiter has named one.
+    pub capacity: Option<u64>,
+    /// Who holds it, by slot.
+    pub holders: Vec<(LockHolder, LockUser)>,
+    /// Who waits for it, in the order in which they will get it.
+    pub waiting: Vec<LockUser>,
+}
+
+/// A holder or a waiter.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LockUser {
+    /// Its lease.
+    pub lease: u64,
+    /// The units that it holds or waits for, all of them if it is exclusive; `None` if the lock has no capacity.
+    pub weight: Option<u64>,
+    /// `None` if its client or a node was of an older release when it asked.
+    pub requester: Option<Requester>,
+    /// When it got the lock or began to wait, by the leader's wall clock; `None` if a node was of an older
+    /// release when it asked.
+    pub since: Option<SystemTime>,
+}
+
+/// Who asked for a lock, in its own words. The cluster does not verify them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Requester {
+    /// The name of its host.
+    pub host: String,
+    /// Its process id; 0 if unknown.
+    pub pid: u32,
+    /// Its own text, by default the name of its program.
+    pub label: String,
+}
+
+impl From<proto::Lock> for LockUse {
+    fn from(lock: proto::Lock) -> LockUse {
+        let holder = |holder: proto::LockHolder| {
+            let proto::LockHolder { lease_id, weight, requester, since_unix_ms, .. } = holder;
+            let held = LockHolder {
+                grant: Grant { token: holder.token, slot: holder.slot },
+                lease: lease_id,
+                remaining: Duration::from_millis(holder.lease_remaining_ms),
+            };
+            (held, user(proto::LockWaiter { lease_id, weight, requester, since_unix_ms }))
+        };
+        // Older nodes name only the leases.
+        let unknown = |lease| LockUser { lease, ..LockUser::default() };
+        LockUse {
+            name: lock.name,
+            slots: match lock.slot_names.is_empty() {
+                true => Slots::Count(lock.slots),
+                false => Slots::Named(lock.slot_names),
+            },
+            capacity: known(lock.capacity),
+            holders: lock.holders.into_iter().map(holder).collect(),
+            waiting: match lock.waiters.is_empty() {
+                true => lock.waiting_lease_ids.into_iter().map(unknown).collect(),
+                false => lock.waiters.into_iter().map(user).collect(),
+            },
+        }
+    }
+}
+
+impl From<LockUse> for Lock {
+    fn from(LockUse { name, slots, holders, waiting, .. }: LockUse) -> Lock {
+        let holders = holders.into_iter().map(|(holder, _)| holder).collect();
+        Lock { name, slots, holders, waiting: waiting.iter().map(|user| user.lease).collect() }
+    }
+}
+
+impl From<proto::Lock> for Lock {
+    fn from(lock: proto::Lock) -> Lock {
+        LockUse::from(lock).into()
+    }
+}
+
+fn user(user: proto::LockWaiter) -> LockUser {
+    let since = |ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms));
+    let requester = |proto::Requester { host, pid, label }| Requester { host, pid, label };
+    LockUser {
+        lease: user.lease_id,
+        weight: known(user.weight),
+        requester: user.requester.map(requester),
+        since: known(user.since_unix_ms).and_then(since),
+    }
+}
+
+fn known(number: u64) -> Option<u64> {
+    (number != 0).then_some(number)
+}

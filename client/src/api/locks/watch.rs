@@ -1,0 +1,60 @@
+//! Watching locks: who holds which slot, grant by grant.
+
+use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::watch_event::Event;
+use holdfast_proto::v1::watch_filter::What;
+
+use crate::api::watch::Watch;
+use crate::engine::Client;
+use crate::ground::Error;
+
+/// A stream of the changes of locks, with the guarantees of a [`Watch`]. Dropping it ends the watch.
+#[derive(Debug)]
+pub struct LockWatch(Watch);
+
+/// A slot of a lock was granted or freed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LockChange {
+    /// The revision that made the change.
+    pub revision: u64,
+    /// The name of the lock.
+    pub name: String,
+    /// The slot, from 0 on.
+    pub slot: u32,
+    /// The lease of the holder and the token of its grant; `None` if the slot is free.
+    pub holder: Option<(u64, u64)>,
+}
+
+impl LockWatch {
+    pub(crate) async fn open(
+        client: Client,
+        name: Option<&str>,
+        from_revision: Option<u64>,
+    ) -> Result<LockWatch, Error> {
+        let name = name.unwrap_or_default().to_owned();
+        let what = What::Locks(proto::LockFilter { name, lease_id: 0 });
+        Watch::open_for(client, what, from_revision).await.map(LockWatch)
+    }
+
+    /// See [`Watch::revision`].
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.0.revision()
+    }
+
+    /// Waits for the next change and returns it.
+    ///
+    /// # Errors
+    /// As [`Watch::next`].
+    pub async fn next(&mut self) -> Result<LockChange, Error> {
+        loop {
+            let proto::WatchEvent { revision, event } = self.0.next_event().await?;
+            if let Some(Event::LockChanged(changed)) = event {
+                let proto::LockChanged { name, slot, lease_id, token } = changed;
+                let holder = (token != 0).then_some((lease_id, token));
+                return Ok(LockChange { revision, name, slot, holder });
+            }
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! Masters and the calls on their leases, one by one.
+//!
+//! A master that wants to own change sources needs its lease renewed in time and must stop when it
+//! is lost; [`LeaseHolder`](crate::LeaseHolder) sees to both, and these calls are what it is made of.
+
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+
+use super::instance::Instance;
+use crate::engine::{Client, Numbered, Sort, numbered};
+use crate::ground::Error;
+
+/// The masters of one namespace. See [`Client::masters`](crate::Client::masters).
+#[derive(Debug, Clone)]
+pub struct Masters {
+    client: Client,
+}
+
+/// A master.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Master {
+    /// Positive and never reused.
+    pub id: i64,
+    /// Its name, unique within the namespace.
+    pub name: String,
+    /// Whether it is marked active, by its lease or by [`Masters::set_state`].
+    pub active: bool,
+    /// Its live lease, if it has one.
+    pub lease: Option<u64>,
+    /// Time until the lease expires by the cluster's clock; zero without a lease.
+    pub lease_remaining: Duration,
+    /// When the master was last active, by the leader's wall clock, in milliseconds since 1970. For display
+    /// only.
+    pub last_active_unix_ms: u64,
+    /// The number of change sources that it owns.
+    pub claims: u32,
+}
+
+/// A granted lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lease {
+    /// The id of the lease. It is a revision, so it rises with every lease and is never reused.
+    pub id: u64,
+    /// The master that it makes active.
+    pub master: i64,
+    /// How long it lasts after each renewal.
+    pub ttl: Duration,
+}
+
+/// A renewal of a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Renewal {
+    /// How long the lease lasts, counted from before the renewal was sent.
+    pub ttl: Duration,
+    /// The number of the renewal: 1 for the first one of a lease, rising by 1.
+    pub number: u64,
+}
+
+/// The result of opening a lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OpenedLease {
+    /// The lease was granted.
+    Granted(Lease),
+    /// Another instance holds a live lease for that name; nothing changed.
+    HeldBy(HeldBy),
+}
+
+/// The current holder of the lease for a name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldBy {
+    /// The master of that name.
+    pub master: i64,
+    /// Its name.
+    pub name: String,
+    /// The live lease.
+    pub lease: u64,
+    /// Time until it expires by the cluster's clock, unless it is renewed.
+    pub remaining: Duration,
+}
+
+impl Client {
+    /// Masters and their leases.
+    #[must_use]
+    pub fn masters(&self) -> Masters {
+        Masters { client: self.clone() }
+    }
+}
+
+impl Masters {
+    /// Returns the id of a master, and creates its record, inactive, if it does not exist.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
+        let request = proto::FindMasterIdRequest {
+            context: None,
+            namespace: self.namespace(),
+            name: name.to_owned(),
+        };
+        Ok(self.client.write(request).await?.master_id)
+    }
+
+    /// Marks a master active or inactive. Marking it inactive also ends its lease and all its claims.
+    /// Returns whether the mark changed.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_MASTER` if the master does not exist.
+    pub async fn set_state(&self, master: i64, active: bool) -> Result<bool, Error> {
+        let request = proto::SetMasterStateRequest {
+            context: None,
+            namespace: self.namespace(),
+            master_id: master,
+            active,
+        };
+        Ok(self.client.write(request).await?.changed)
+    }
+
+    /// Returns a master, or `None` if it does not exist. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn get(&self, master: i64) -> Result<Option<Master>, Error> {
+        let request = proto::GetMasterRequest {
+            read: self.client.read_options(),
+            namespace: self.namespace(),
+            master_id: master,
+        };
+        Ok(self.client.read(request).await?.master.map(Master::from))
+    }
+
+    /// Lists all masters of the namespace by id. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn list(&self) -> Result<Vec<Master>, Error> {
+        let read = self.client.read_options();
+        let request = proto::ListMastersRequest { read, namespace: self.namespace() };
+        let response = self.client.read(request).await?;
+        Ok(response.masters.into_iter().map(Master::from).collect())
+    }
+
+    /// Opens a lease, which makes the master of that name active while the lease is live. An earlier lease
+    /// of the same instance ends at once, with all its claims; the lease of another instance has to expire
+    /// first. `ttl` is 500 ms to 24 h, in whole milliseconds.
+    ///
+    /// The ttl counts from before this call was sent.
+    ///
+    /// # Errors
+    /// As for any write; refused as `BAD_TTL` if `ttl` is out of range.
+    pub async fn open_lease(
+        &self,
+        name: &str,
+        instance: &Instance,
+        ttl: Duration,
+    ) -> Result<OpenedLease, Error> {
+        self.open_lease_with_grace(name, instance, ttl, Duration::ZERO).await
+    }
+
+    /// As [`Masters::open_lease`], for a lease with a connection grace: when the connection to which the
+    /// lease is attached breaks, the node shortens the lease to `grace`. `grace` is 500 ms to `ttl`, in
+    /// whole milliseconds, or zero for none. Only a [`LeaseHolder`](crate::LeaseHolder) attaches leases.
+    ///
+    /// # Errors
+    /// As [`Masters::open_lease`]; refused as `OUT_OF_BOUNDS` if `grace` is out of range.
+    pub async fn open_lease_with_grace(
+        &self,
+        name: &str,
+        instance: &Instance,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<OpenedLease, Error> {
+        let request = proto::OpenLeaseRequest {
+            context: None,
+            namespace: self.namespace(),
+            name: name.to_owned(),
+            instance: instance.secret().to_vec(),
+            ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
+            grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX),
+        };
+        let response = self.client.write(request).await?;
+        match response.outcome {
+            Some(proto::open_lease_response::Outcome::Lease(lease)) => {
+                Ok(OpenedLease::Granted(Lease {
+                    id: lease.lease_id,
+                    master: lease.master_id,
+                    ttl: Duration::from_millis(lease.ttl_ms),
+                }))
+            }
+            Some(proto::open_lease_response::Outcome::HeldBy(holder)) => {
+                Ok(OpenedLease::HeldBy(HeldBy {
+                    master: holder.master_id,
+                    name: holder.name,
+                    lease: holder.lease_id,
+                    remaining: Duration::from_millis(holder.lease_remaining_ms),
+                }))
+            }
+            None => Err(Error::malformed("OpenLease", response.header.as_ref())),
+        }
+    }
+
+    /// Renews this lease. Nothing more is sent once the future is dropped.
+    ///
+    /// # Errors
+    /// As for any write; refused as `LEASE_LOST` once the lease has ended.
+    pub async fn keep_alive(&self, lease: u64) -> Result<Renewal, Error> {
+        self.renew(lease, false).await
+    }
+
+    /// Renews this lease for its grace only, even if it had longer to run. A holder does this while its
+    /// lease is attached to no node, so that no node would notice its death.
+    ///
+    /// # Errors
+    /// As [`Masters::keep_alive`]; refused as `NO_GRACE` if the lease has no grace.
+    pub async fn keep_within_grace(&self, lease: u64) -> Result<Renewal, Error> {
+        self.renew(lease, true).await
+    }
+
+    async fn renew(&self, lease: u64, within_grace: bool) -> Result<Renewal, Error> {
+        let namespace = self.namespace();
+        let request =
+            proto::KeepAliveRequest { context: None, namespace, lease_id: lease, within_grace };
+        let response = self.client.write(request).await?;
+        Ok(Renewal { ttl: Duration::from_millis(response.ttl_ms), number: response.renewal })
+    }
+
+    /// Ends a lease and releases all its claims at once; returns the number of claims.
+    ///
+    /// # Errors
+    /// As for any write; refused as `LEASE_LOST` if it has already ended.
+    pub async fn close_lease(&self, lease: u64) -> Result<u32, Error> {
+        let request = proto::CloseLeaseRequest {
+            context: None,
+            namespace: self.namespace(),
+            lease_id: lease,
+        };
+        Ok(self.client.write(request).await?.freed)
+    }
+
+    fn namespace(&self) -> String {
+        self.client.namespace().to_owned()
+    }
+}
+
+impl From<proto::Master> for Master {
+    fn from(master: proto::Master) -> Master {
+        Master {
+            id: master.master_id,
+            name: master.name,
+            active: master.active,
+            lease: (master.lease_id != 0).then_some(master.lease_id),
+            lease_remaining: Duration::from_millis(master.lease_remaining_ms),
+            last_active_unix_ms: master.last_active_unix_ms,
+            claims: master.claims,
+        }
+    }
+}
+
+numbered! {
+    Master { master_id: Master, lease_id: Lease }
+    FindMasterIdRequest {}
+    FindMasterIdResponse { master_id: Master }
+    SetMasterStateRequest { master_id: Master }
+    SetMasterStateResponse {}
+    GetMasterRequest { master_id: Master }
+    GetMasterResponse { ; master }
+    ListMastersRequest {}
+    ListMastersResponse { ; masters }
+    OpenLeaseRequest {}
+    OpenLeaseResponse { ; outcome }
+    Lease { master_id: Master, lease_id: Lease }
+    LeaseHolder { master_id: Master, lease_id: Lease }
+    KeepAliveRequest { lease_id: Lease }
+    KeepAliveResponse {}
+    CloseLeaseRequest { lease_id: Lease }
+    CloseLeaseResponse {}
+}
+
+impl Numbered for proto::open_lease_response::Outcome {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        match self {
+            Self::Lease(lease) => lease.numbers(each),
+            Self::HeldBy(holder) => holder.numbers(each),
+        }
+    }
+}

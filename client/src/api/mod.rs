@@ -1,0 +1,31 @@
+//! One facade for each service of the cluster, with the types of its arguments and results.
+//!
+//! A facade makes single calls and keeps nothing alive. `lease` adds the methods that do.
+
+mod backups;
+mod change_sources;
+mod cluster;
+mod fence;
+mod instance;
+mod locks;
+mod masters;
+mod state;
+mod trust;
+mod watch;
+
+pub use backups::{Backup, BackupPart, Backups};
+pub use change_sources::{Awaited, ChangeSource, ChangeSources, Claimant, Claimed};
+pub use cluster::{Cluster, JoinRequest, Joined, Member, Members, NodeStatus, Role};
+pub use fence::{AnyFence, Fence, LockFence};
+pub use instance::{Instance, InstanceError, Origin};
+pub use locks::usage::{LockUse, LockUser, Requester};
+pub use locks::watch::{LockChange, LockWatch};
+pub use locks::{Grant, Lock, LockHolder, LockOptions, Locks, Slots};
+pub use masters::{HeldBy, Lease, Master, Masters, OpenedLease, Renewal};
+pub(crate) use state::ROUNDS_AT_ONCE;
+pub use state::listing::{Object, Page};
+pub use state::transfer::{Export, Row};
+pub use state::{Created, State, StateItem, Value, Written};
+pub use trust::Trust;
+pub use watch::events::{Change, Event, WatchFilter};
+pub use watch::{Watch, WatchOptions};

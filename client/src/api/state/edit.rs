@@ -1,0 +1,91 @@
+//! Changes that the cluster computes from the present value: adding and appending.
+
+use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::edit_state_request::Edit;
+
+use super::{State, check_size};
+use crate::api::fence::AnyFence;
+use crate::ground::Error;
+
+impl State {
+    /// Adds to a whole number, and returns the sum; a key without a value counts as 0. The number is JSON text.
+    ///
+    /// The cluster does the sum, so that all calls count, and none of them waits for another: this is the way to
+    /// count what many callers see.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, as `NOT_A_NUMBER` if the value is
+    /// anything but a whole number of 64 bits, and as `NUMBER_TOO_LARGE` if the sum would be none. While a node runs a
+    /// release that does not know this call, it is refused as `UPGRADE_PENDING`, and by that node as
+    /// `UNIMPLEMENTED`.
+    pub async fn add(&self, object: i64, name: &str, number: i64) -> Result<i64, Error> {
+        let response = self.edit(object, name, Edit::Add(number), None).await?;
+        Ok(response.sum.unwrap_or_default())
+    }
+
+    /// As [`State::add`], but only if the caller still owns a change source, or holds a lock.
+    ///
+    /// # Errors
+    /// As [`State::add`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
+    pub async fn add_fenced(
+        &self,
+        object: i64,
+        name: &str,
+        number: i64,
+        fence: impl Into<AnyFence>,
+    ) -> Result<i64, Error> {
+        let response = self.edit(object, name, Edit::Add(number), Some(fence.into())).await?;
+        Ok(response.sum.unwrap_or_default())
+    }
+
+    /// Appends to a value, and returns how long it is now, in bytes; a key without a value counts as empty. No
+    /// call loses to another. Each call costs as much as writing the whole value: what grows for long belongs
+    /// under many keys.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, as `VALUE_TOO_LARGE` if the value
+    /// would be longer than 1 MiB, and while a node runs an older release as [`State::add`] is.
+    pub async fn append(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: impl Into<Vec<u8>>,
+    ) -> Result<u64, Error> {
+        Ok(self.edit(object, name, Edit::Append(bytes.into()), None).await?.length)
+    }
+
+    /// As [`State::append`], but only if the caller still owns a change source, or holds a lock.
+    ///
+    /// # Errors
+    /// As [`State::append`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
+    pub async fn append_fenced(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: impl Into<Vec<u8>>,
+        fence: impl Into<AnyFence>,
+    ) -> Result<u64, Error> {
+        Ok(self.edit(object, name, Edit::Append(bytes.into()), Some(fence.into())).await?.length)
+    }
+
+    async fn edit(
+        &self,
+        object: i64,
+        name: &str,
+        edit: Edit,
+        fence: Option<AnyFence>,
+    ) -> Result<proto::EditStateResponse, Error> {
+        if let Edit::Append(bytes) = &edit {
+            check_size(bytes)?;
+        }
+        let request = proto::EditStateRequest {
+            context: None,
+            namespace: self.namespace(),
+            object_id: object,
+            name: name.to_owned(),
+            edit: Some(edit),
+            fence: fence.map(|AnyFence(fence)| fence),
+        };
+        self.client.write(request).await
+    }
+}

@@ -1,0 +1,117 @@
+//! Listings of objects and their values, page by page.
+
+use holdfast_proto::v1 as proto;
+
+use super::{State, StateItem};
+use crate::ground::Error;
+
+/// An object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Object {
+    /// Positive and never reused.
+    pub id: i64,
+    /// Its name, unique within its class.
+    pub name: String,
+    /// Its class.
+    pub class_name: String,
+}
+
+/// One page of a listing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page<T> {
+    /// Up to 1,000 items, in order.
+    pub items: Vec<T>,
+    /// Whether more items follow.
+    pub more: bool,
+    /// The revision at which the page was read.
+    pub revision: u64,
+}
+
+impl State {
+    /// Lists all objects of the namespace by id. Reads several pages, each of them linearizable; later
+    /// pages may or may not include changes made in the meantime.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn list_objects(&self) -> Result<Vec<Object>, Error> {
+        let mut objects = Vec::new();
+        loop {
+            let after = objects.last().map_or(0, |object: &Object| object.id);
+            let page = self.list_objects_page(after, 0).await?;
+            let is_last = !page.more || page.items.is_empty();
+            objects.extend(page.items);
+            if is_last {
+                return Ok(objects);
+            }
+        }
+    }
+
+    /// Returns one page of the objects with an id above `after` (0 for the first page). `limit` is 1 to
+    /// 1,000; 0 means 1,000. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn list_objects_page(&self, after: i64, limit: u32) -> Result<Page<Object>, Error> {
+        let request = proto::ListObjectsRequest {
+            read: self.client.read_options(),
+            namespace: self.namespace(),
+            after_object_id: after,
+            limit,
+        };
+        let response = self.client.read(request).await?;
+        let items = response.objects.into_iter().map(|object| Object {
+            id: object.object_id,
+            name: object.name,
+            class_name: object.class_name,
+        });
+        Ok(Page {
+            items: items.collect(),
+            more: response.more,
+            revision: response.header.map_or(0, |header| header.revision),
+        })
+    }
+
+    /// Lists all key/value pairs of an object by name. Reads several pages, each of them linearizable;
+    /// later pages may or may not include changes made in the meantime.
+    ///
+    /// # Errors
+    /// As for any read; refused as `UNKNOWN_OBJECT` if the object does not exist.
+    pub async fn list(&self, object: i64) -> Result<Vec<StateItem>, Error> {
+        let mut items: Vec<StateItem> = Vec::new();
+        loop {
+            let after = items.last().map_or("", |item| &item.name);
+            let page = self.list_page(object, after, 0).await?;
+            let is_last = !page.more || page.items.is_empty();
+            items.extend(page.items);
+            if is_last {
+                return Ok(items);
+            }
+        }
+    }
+
+    /// Returns one page of an object's key/value pairs with names after `after` (empty for the first page).
+    /// `limit` is 1 to 1,000; 0 means 1,000. A page also ends after 1 MiB of values. Linearizable.
+    ///
+    /// # Errors
+    /// As [`State::list`].
+    pub async fn list_page(
+        &self,
+        object: i64,
+        after: &str,
+        limit: u32,
+    ) -> Result<Page<StateItem>, Error> {
+        let request = proto::ListStateRequest {
+            read: self.client.read_options(),
+            namespace: self.namespace(),
+            object_id: object,
+            after_name: after.to_owned(),
+            limit,
+        };
+        let response = self.client.read(request).await?;
+        Ok(Page {
+            items: response.items.into_iter().map(StateItem::from).collect(),
+            more: response.more,
+            revision: response.header.map_or(0, |header| header.revision),
+        })
+    }
+}

@@ -1,0 +1,462 @@
+//! Object state: key/value pairs of named objects.
+//!
+//! Objects are named by `(name, class)`; values are bytes to the cluster, and JSON texts by
+//! agreement among Buildbot's masters. Each key has the revision that wrote it last.
+//!
+//! Values and names are limited by the cluster (1 MiB and 1 KiB); only the size of a value is
+//! checked here as well, since one that is far too large would not even reach the node's check.
+
+mod edit;
+pub(super) mod listing;
+pub(super) mod transfer;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+use tonic::Code;
+
+use super::fence::AnyFence;
+use crate::engine::{Client, numbered};
+use crate::ground::{Cause, Deadline, Error, grouped};
+
+/// Longest value, in bytes (1 MiB).
+const VALUE_BYTES_MAX: usize = 1 << 20;
+/// The leader keeps the turn at a value for whoever has lost and comes back at once.
+pub(crate) const ROUNDS_AT_ONCE: u32 = 3;
+/// Pause after a lost comparison in [`State::update`], doubled up to 64 times this.
+const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
+
+/// Object state of one namespace. See [`Client::state`](crate::Client::state).
+#[derive(Debug, Clone)]
+pub struct State {
+    pub(crate) client: Client,
+}
+
+/// A value and the revision that wrote it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Value {
+    /// The bytes as they were written.
+    pub bytes: Vec<u8>,
+    /// The revision that wrote them. [`State::set_if`] compares with it.
+    pub mod_revision: u64,
+    /// The revision at which the key was read.
+    pub revision: u64,
+}
+
+/// The result of an overwriting write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Written {
+    /// Whether the value was written. False if a concurrent write of another session was applied first, or
+    /// the comparison failed; then nothing changed.
+    pub written: bool,
+    /// The current value, if `written` is false; `None` if the key does not exist.
+    pub value: Option<Vec<u8>>,
+    /// The revision of the current value; 0 if the key does not exist.
+    pub mod_revision: u64,
+    /// The revision at which the write was decided.
+    pub revision: u64,
+}
+
+/// The result of a creating write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Created {
+    /// Whether this call created the value; true for exactly one caller.
+    pub created: bool,
+    /// The current value, written by this caller or another one.
+    pub value: Vec<u8>,
+    /// The revision that wrote it.
+    pub mod_revision: u64,
+    /// The revision at which the write was decided.
+    pub revision: u64,
+}
+
+/// One key of an object, with its value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StateItem {
+    /// The key's name.
+    pub name: String,
+    /// The bytes as they were written.
+    pub bytes: Vec<u8>,
+    /// The revision that wrote them.
+    pub mod_revision: u64,
+}
+
+impl Client {
+    /// Object state.
+    #[must_use]
+    pub fn state(&self) -> State {
+        State { client: self.clone() }
+    }
+}
+
+impl State {
+    /// Returns the id of an object, and creates the object if it does not exist. The same name and class
+    /// always have the same id.
+    ///
+    /// # Errors
+    /// As for any write; refused as `NAME_EMPTY` or `NAME_TOO_LONG` if a name is not 1 to 1,024 bytes long.
+    pub async fn get_object_id(&self, name: &str, class_name: &str) -> Result<i64, Error> {
+        let request = self.object_request(name, class_name, false);
+        Ok(self.client.write(request).await?.object_id)
+    }
+
+    /// Returns the id of an object, or `None` if it does not exist. Linearizable; creates nothing.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn find_object_id(&self, name: &str, class_name: &str) -> Result<Option<i64>, Error> {
+        match self.client.read(self.object_request(name, class_name, true)).await {
+            Ok(response) => Ok(Some(response.object_id)),
+            Err(Error::Refused { code: Code::NotFound, .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the value of a key, or `None` if the key or the object does not exist. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn get(&self, object: i64, name: &str) -> Result<Option<Value>, Error> {
+        self.get_with(object, name, false).await
+    }
+
+    /// As [`State::get`], but from the state of the node that answers, which may be out of date. Needs no
+    /// quorum.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn get_local(&self, object: i64, name: &str) -> Result<Option<Value>, Error> {
+        self.get_with(object, name, true).await
+    }
+
+    /// Returns several values of one object at one revision: those that exist, in the requested order. Up
+    /// to 256 names. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read; refused if there are more names.
+    pub async fn get_many(&self, object: i64, names: &[&str]) -> Result<Vec<StateItem>, Error> {
+        let request = proto::GetStateManyRequest {
+            read: self.client.read_options(),
+            namespace: self.namespace(),
+            object_id: object,
+            names: names.iter().map(|&name| name.to_owned()).collect(),
+        };
+        let response = self.client.read(request).await?;
+        Ok(response.items.into_iter().map(StateItem::from).collect())
+    }
+
+    /// Overwrites a value, unless a concurrent write of another session was applied first. A write that
+    /// starts after another one was acknowledged never loses to it.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, and as `VALUE_TOO_LARGE`
+    /// above 1 MiB.
+    pub async fn set(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: impl Into<Vec<u8>>,
+    ) -> Result<Written, Error> {
+        self.set_with(object, name, bytes.into(), None, None).await
+    }
+
+    /// Overwrites a value only if the key has this `mod_revision`; 0 means that the key must not exist.
+    ///
+    /// # Errors
+    /// As [`State::set`].
+    pub async fn set_if(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: impl Into<Vec<u8>>,
+        if_revision: u64,
+    ) -> Result<Written, Error> {
+        self.set_with(object, name, bytes.into(), Some(if_revision), None).await
+    }
+
+    /// As [`State::set`], but only if the caller still owns a change source, or holds a lock.
+    ///
+    /// # Errors
+    /// As [`State::set`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
+    pub async fn set_fenced(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: impl Into<Vec<u8>>,
+        fence: impl Into<AnyFence>,
+    ) -> Result<Written, Error> {
+        self.set_with(object, name, bytes.into(), None, Some(fence.into())).await
+    }
+
+    /// Writes a value only if the key has none, and returns the current value.
+    ///
+    /// # Errors
+    /// As [`State::set`].
+    pub async fn create(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: impl Into<Vec<u8>>,
+    ) -> Result<Created, Error> {
+        self.create_with(object, name, bytes.into(), None, None).await
+    }
+
+    /// As [`State::create`], but only if the caller still owns a change source, or holds a lock.
+    ///
+    /// # Errors
+    /// As [`State::set_fenced`].
+    pub async fn create_fenced(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: impl Into<Vec<u8>>,
+        fence: impl Into<AnyFence>,
+    ) -> Result<Created, Error> {
+        self.create_with(object, name, bytes.into(), Some(fence.into()), None).await
+    }
+
+    /// Returns the value of a key, or writes the one that `create` returns. `create` does not run if the
+    /// key has a value. If several callers run their `create` at the same time, all get the value that was
+    /// written first.
+    ///
+    /// # Errors
+    /// As [`State::set`].
+    pub async fn atomic_create<B: Into<Vec<u8>>>(
+        &self,
+        object: i64,
+        name: &str,
+        create: impl FnOnce() -> B,
+    ) -> Result<Created, Error> {
+        match self.get(object, name).await? {
+            Some(Value { bytes: value, mod_revision, revision }) => {
+                Ok(Created { created: false, value, mod_revision, revision })
+            }
+            None => self.create(object, name, create()).await,
+        }
+    }
+
+    /// Replaces a value with the result of `change`, which gets the current value (`None` if the key does
+    /// not exist). Runs `change` again if another write came in between. If this returns `Ok`, only the
+    /// last run of `change` has been applied. `change` may run many times and should have no side effects.
+    /// Nothing is written if it returns the value unchanged.
+    ///
+    /// # Errors
+    /// As [`State::set`]; [`Error::NotApplied`] if other writes kept coming in between until the time-out.
+    pub async fn update<B: Into<Vec<u8>>>(
+        &self,
+        object: i64,
+        name: &str,
+        mut change: impl FnMut(Option<&[u8]>) -> B,
+    ) -> Result<Written, Error> {
+        let deadline = Deadline::after(self.client.call_timeout());
+        let mut seen = self.get(object, name).await?.map(|value| (value.bytes, value.mod_revision));
+        for round in 0_u32.. {
+            let (old, if_revision) = match &seen {
+                Some((bytes, mod_revision)) => (Some(bytes.as_slice()), *mod_revision),
+                None => (None, 0),
+            };
+            let new = change(old).into();
+            let remaining = deadline.remaining();
+            if remaining.is_zero() {
+                break;
+            }
+            let state = self.client.with_timeout(remaining).state();
+            let written = state.set_if(object, name, new, if_revision).await?;
+            if written.written {
+                return Ok(written);
+            }
+            seen = written.value.map(|value| (value, written.mod_revision));
+            if round >= ROUNDS_AT_ONCE {
+                let longest = UPDATE_PAUSE_FIRST * (1 << round.min(6));
+                tokio::time::sleep(longest.mul_f64(rand::random_range(0.0..1.0))).await;
+            }
+        }
+        let summary = format!("other writes kept changing {name:?}");
+        Err(Error::NotApplied { cause: Cause { summary, attempts: Vec::new() }, header: None })
+    }
+
+    /// Deletes a value; returns whether it existed.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn delete(&self, object: i64, name: &str) -> Result<bool, Error> {
+        self.delete_with(object, name, None).await
+    }
+
+    /// As [`State::delete`], but only if the caller still owns a change source, or holds a lock.
+    ///
+    /// # Errors
+    /// As for any write; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
+    pub async fn delete_fenced(
+        &self,
+        object: i64,
+        name: &str,
+        fence: impl Into<AnyFence>,
+    ) -> Result<bool, Error> {
+        self.delete_with(object, name, Some(fence.into())).await
+    }
+
+    fn namespace(&self) -> String {
+        self.client.namespace().to_owned()
+    }
+
+    fn object_request(
+        &self,
+        name: &str,
+        class_name: &str,
+        only_existing: bool,
+    ) -> proto::GetObjectIdRequest {
+        proto::GetObjectIdRequest {
+            context: None,
+            namespace: self.namespace(),
+            name: name.to_owned(),
+            class_name: class_name.to_owned(),
+            only_existing,
+            read: self.client.read_options(),
+        }
+    }
+
+    async fn get_with(&self, object: i64, name: &str, local: bool) -> Result<Option<Value>, Error> {
+        let request = proto::GetStateRequest {
+            read: self.client.read_options().or(Some(proto::ReadOptions { local })),
+            namespace: self.namespace(),
+            object_id: object,
+            name: name.to_owned(),
+        };
+        let response = self.client.read(request).await?;
+        Ok(response.found.then(|| Value {
+            bytes: response.value,
+            mod_revision: response.mod_revision,
+            revision: response.header.map_or(0, |header| header.revision),
+        }))
+    }
+
+    async fn set_with(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: Vec<u8>,
+        if_revision: Option<u64>,
+        fence: Option<AnyFence>,
+    ) -> Result<Written, Error> {
+        check_size(&bytes)?;
+        let request = proto::SetStateRequest {
+            context: None,
+            namespace: self.namespace(),
+            object_id: object,
+            name: name.to_owned(),
+            value: bytes,
+            if_revision,
+            fence: fence.map(|AnyFence(fence)| fence),
+        };
+        let response = self.client.write(request).await?;
+        let has_other_value = !response.written && response.found;
+        Ok(Written {
+            written: response.written,
+            value: has_other_value.then_some(response.value),
+            mod_revision: response.mod_revision,
+            revision: response.header.map_or(0, |header| header.revision),
+        })
+    }
+
+    /// Creates a value, with a token only while it has the right to.
+    pub(crate) async fn create_with(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: Vec<u8>,
+        fence: Option<AnyFence>,
+        token: Option<u64>,
+    ) -> Result<Created, Error> {
+        check_size(&bytes)?;
+        let request = proto::CreateStateRequest {
+            context: None,
+            namespace: self.namespace(),
+            object_id: object,
+            name: name.to_owned(),
+            value: bytes.clone(),
+            fence: fence.map(|AnyFence(fence)| fence),
+            token,
+        };
+        let response = self.client.write(request).await?;
+        Ok(Created {
+            created: response.created,
+            value: if response.created { bytes } else { response.value },
+            mod_revision: response.mod_revision,
+            revision: response.header.map_or(0, |header| header.revision),
+        })
+    }
+
+    async fn delete_with(
+        &self,
+        object: i64,
+        name: &str,
+        fence: Option<AnyFence>,
+    ) -> Result<bool, Error> {
+        let request = proto::DeleteStateRequest {
+            context: None,
+            namespace: self.namespace(),
+            object_id: object,
+            name: name.to_owned(),
+            fence: fence.map(|AnyFence(fence)| fence),
+        };
+        Ok(self.client.write(request).await?.deleted)
+    }
+}
+
+impl From<proto::StateItem> for StateItem {
+    fn from(item: proto::StateItem) -> StateItem {
+        StateItem { name: item.name, bytes: item.value, mod_revision: item.mod_revision }
+    }
+}
+
+fn check_size(bytes: &[u8]) -> Result<(), Error> {
+    let actual = bytes.len();
+    if actual <= VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Error::Refused {
+        reason: "VALUE_TOO_LARGE".to_owned(),
+        code: Code::InvalidArgument,
+        message: format!(
+            "value is {} bytes; the limit is {}",
+            grouped(actual),
+            grouped(VALUE_BYTES_MAX)
+        ),
+        fields: BTreeMap::from([
+            ("actual".to_owned(), actual.to_string()),
+            ("allowed".to_owned(), VALUE_BYTES_MAX.to_string()),
+        ]),
+        header: None,
+    })
+}
+
+numbered! {
+    GetObjectIdRequest {}
+    GetObjectIdResponse { object_id: Object }
+    GetStateRequest { object_id: Object }
+    GetStateResponse { mod_revision: Revision }
+    GetStateManyRequest { object_id: Object }
+    GetStateManyResponse { ; items }
+    StateItem { mod_revision: Revision }
+    SetStateRequest { object_id: Object; fence }
+    SetStateResponse { mod_revision: Revision }
+    CreateStateRequest { object_id: Object; fence }
+    CreateStateResponse { mod_revision: Revision }
+    AskToCreateRequest { object_id: Object }
+    AskToCreateResponse {}
+    KeepCreatingRequest { object_id: Object }
+    KeepCreatingResponse {}
+    AbandonCreatingRequest { object_id: Object }
+    AbandonCreatingResponse {}
+    DeleteStateRequest { object_id: Object; fence }
+    DeleteStateResponse {}
+    EditStateRequest { object_id: Object; fence }
+    EditStateResponse { mod_revision: Revision }
+    ListObjectsRequest { after_object_id: Object }
+    ListObjectsResponse { ; objects }
+    ObjectItem { object_id: Object }
+    ListStateRequest { object_id: Object }
+    ListStateResponse { ; items }
+}

@@ -1,0 +1,151 @@
+//! Rows on their way from one cluster to another, with their ids.
+//!
+//! An export is a stream of rows as they were at one revision. It does not go on at another node when it
+//! breaks: another one is at another revision. An import takes rows in under the ids that they have; it can
+//! be repeated.
+
+use holdfast_proto::v1 as proto;
+
+use super::State;
+use crate::engine::{Parts, numbered};
+use crate::ground::{Error, Header};
+
+/// A row of an export or import.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Row {
+    /// A master; imported as inactive.
+    Master {
+        /// Its id: 1 to 2^53, like all ids here.
+        id: i64,
+        /// Its name, unique within the namespace.
+        name: String,
+        /// When it was last active, by wall clock, in milliseconds since 1970. For display only.
+        last_active_ms: u64,
+    },
+    /// A change source; imported as unowned.
+    ChangeSource {
+        /// Its id.
+        id: i64,
+        /// Its name, unique within the namespace.
+        name: String,
+        /// Its group.
+        group: Option<String>,
+    },
+    /// An object; precedes its values.
+    Object {
+        /// Its id.
+        id: i64,
+        /// Its name, unique within its class.
+        name: String,
+        /// Its class.
+        class_name: String,
+    },
+    /// A value of an object.
+    Value {
+        /// The object.
+        object: i64,
+        /// The value's name.
+        name: String,
+        /// The bytes as they were written.
+        bytes: Vec<u8>,
+    },
+}
+
+/// An export: all rows of a namespace, at one revision. Dropping it ends the export.
+#[derive(Debug)]
+pub struct Export {
+    parts: Parts<proto::ExportResponse>,
+}
+
+impl State {
+    /// Exports all rows of the namespace with their ids, at one revision: masters, change sources, objects
+    /// and their values. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn export(&self) -> Result<Export, Error> {
+        let (read, namespace) = (self.client.read_options(), self.namespace());
+        let opened = self.client.read(proto::ExportRequest { read, namespace }).await?;
+        Ok(Export { parts: Parts::new("the export", opened, self.client.pool()) })
+    }
+
+    /// Imports rows with their ids, all or none; returns the number of new rows. Skips rows that already
+    /// exist with the same content, so an import can be repeated. Ids that the cluster assigns later are
+    /// above all imported ones. Up to 1,000 rows and 2 MiB; a row counts as its names, its value and 40
+    /// bytes.
+    ///
+    /// # Errors
+    /// As for any write; refused as `IMPORT_CONFLICT` if a row conflicts with an existing one (see the
+    /// fields `nth`, which counts from 0, `row` and `found`), as `UNKNOWN_OBJECT` if a value comes before
+    /// its object, as `CHANGE_SOURCE_IN_USE` if the group of a change source is owned, and as
+    /// `OUT_OF_BOUNDS` beyond a limit.
+    pub async fn import(&self, rows: Vec<Row>) -> Result<u64, Error> {
+        let rows = rows.into_iter().map(to_wire).collect();
+        let request = proto::ImportRequest { context: None, namespace: self.namespace(), rows };
+        Ok(self.client.write(request).await?.written)
+    }
+}
+
+impl Export {
+    /// The cluster and the revision of the rows.
+    #[must_use]
+    pub fn header(&self) -> &Header {
+        self.parts.header()
+    }
+
+    /// Returns the next rows, or `None` at the end of the export.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] with reason `SLOW_READER` if it was
+    /// not read for 10 s. In both cases start a new export.
+    pub async fn next(&mut self) -> Result<Option<Vec<Row>>, Error> {
+        let part = self.parts.next().await?;
+        Ok(part.map(|part| part.rows.into_iter().filter_map(from_wire).collect()))
+    }
+}
+
+fn to_wire(row: Row) -> proto::Row {
+    use proto::row::Row as Wire;
+    let row = match row {
+        Row::Master { id, name, last_active_ms } => {
+            Wire::Master(proto::MasterRow { master_id: id, name, last_active_ms })
+        }
+        Row::ChangeSource { id, name, group } => {
+            Wire::Changesource(proto::ChangeSourceRow { changesource_id: id, name, group })
+        }
+        Row::Object { id, name, class_name } => {
+            Wire::Object(proto::ObjectItem { object_id: id, name, class_name })
+        }
+        Row::Value { object, name, bytes } => {
+            Wire::State(proto::StateRow { object_id: object, name, value: bytes })
+        }
+    };
+    proto::Row { row: Some(row) }
+}
+
+/// None for a row of a kind that this release does not know.
+fn from_wire(row: proto::Row) -> Option<Row> {
+    use proto::row::Row as Wire;
+    Some(match row.row? {
+        Wire::Master(proto::MasterRow { master_id: id, name, last_active_ms }) => {
+            Row::Master { id, name, last_active_ms }
+        }
+        Wire::Changesource(proto::ChangeSourceRow { changesource_id: id, name, group }) => {
+            Row::ChangeSource { id, name, group }
+        }
+        Wire::Object(proto::ObjectItem { object_id: id, name, class_name }) => {
+            Row::Object { id, name, class_name }
+        }
+        Wire::State(proto::StateRow { object_id: object, name, value: bytes }) => {
+            Row::Value { object, name, bytes }
+        }
+    })
+}
+
+numbered! {
+    ExportRequest {}
+    ExportResponse {}
+    // Its rows bring ids along for the cluster to take over.
+    ImportRequest {}
+    ImportResponse {}
+}

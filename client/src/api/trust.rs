@@ -1,0 +1,189 @@
+//! Credentials, invitations, the seed and the CA of a secured cluster.
+
+use std::time::Duration;
+
+use holdfast_proto::secrets::{CredentialFile, JoinLine, Token};
+use holdfast_proto::v1 as proto;
+
+use crate::engine::{Client, numbered};
+use crate::ground::Error;
+
+/// The calls behind `holdfast clients`, `holdfast trust` and `holdfast members invite`. Cloning is cheap.
+///
+/// All but [`Trust::security`] need an admin. Only the hashes of tokens are sent.
+#[derive(Debug, Clone)]
+pub struct Trust {
+    client: Client,
+}
+
+impl Client {
+    /// Credentials and invitations.
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        Trust { client: self.clone() }
+    }
+}
+
+impl Trust {
+    /// Asks one node, once, how it protects its connections.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`]; refused as `UNIMPLEMENTED` by a release without TLS.
+    pub async fn security(&self, endpoint: &str) -> Result<proto::Security, Error> {
+        Ok(self.client.ask(endpoint, proto::GetSecurityRequest {}).await?.security())
+    }
+
+    /// Lists the credentials and the invitations. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read.
+    pub async fn list(&self) -> Result<proto::ListTrustResponse, Error> {
+        self.client.read(proto::ListTrustRequest {}).await
+    }
+
+    /// Adds a credential.
+    ///
+    /// # Errors
+    /// As for any write; refused as `CREDENTIAL_EXISTS` if its name has another token.
+    pub async fn add(&self, credential: proto::Credential, token: &Token) -> Result<(), Error> {
+        let (credential, token_hash) = (Some(credential), token.hash().to_vec());
+        self.client
+            .administer(proto::AddCredentialRequest { credential, token_hash })
+            .await
+            .map(drop)
+    }
+
+    /// Removes a credential, and ends its streams.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CREDENTIAL` or `LAST_ADMIN`.
+    pub async fn remove(&self, name: &str) -> Result<(), Error> {
+        self.client
+            .administer(proto::RemoveCredentialRequest { name: name.to_owned() })
+            .await
+            .map(drop)
+    }
+
+    /// Gives a credential a further token, which shares its sessions and leases.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_CREDENTIAL`, `MEMBER_AWAY` or `UPGRADE_PENDING`.
+    pub async fn rotate(&self, name: &str, token: &Token) -> Result<(), Error> {
+        let (name, token_hash) = (name.to_owned(), token.hash().to_vec());
+        self.client.administer(proto::RotateCredentialRequest { name, token_hash }).await.map(drop)
+    }
+
+    /// Retires all tokens of a credential but the newest, and closes their connections.
+    ///
+    /// # Errors
+    /// As [`Trust::rotate`]; refused as `BAD_REQUEST` if this client uses one of those tokens.
+    pub async fn finish_rotation(&self, name: &str) -> Result<(), Error> {
+        self.client
+            .administer(proto::FinishRotationRequest { name: name.to_owned() })
+            .await
+            .map(drop)
+    }
+
+    /// Lets one node join with this line, for at most an hour.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn invite(&self, line: &JoinLine, ttl: Duration) -> Result<(), Error> {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let secret_hash = line.secret.hash().to_vec();
+        self.client.administer(proto::InviteRequest { secret_hash, ttl_ms }).await.map(drop)
+    }
+
+    /// Revokes an invitation.
+    ///
+    /// # Errors
+    /// As for any write; refused as `UNKNOWN_INVITATION`.
+    pub async fn revoke(&self, id: u64) -> Result<(), Error> {
+        self.client.administer(proto::RevokeInvitationRequest { id }).await.map(drop)
+    }
+
+    /// Secures a cluster. The key of this CA travels in plain text, so call [`Trust::renew`] next.
+    ///
+    /// # Errors
+    /// As for any write. The nodes close this client's connections, possibly before they answer.
+    pub async fn secure(&self, authority: proto::Authority, admin: &Token) -> Result<(), Error> {
+        let (authority, token_hash) = (Some(authority), admin.hash().to_vec());
+        self.client.administer(proto::SecureRequest { authority, token_hash }).await.map(drop)
+    }
+
+    /// Replaces the CA, and the token of every credential with that of its new file.
+    ///
+    /// # Errors
+    /// As for any write. The nodes close this client's connections, possibly before they answer.
+    pub async fn renew(
+        &self,
+        authority: proto::Authority,
+        files: &[CredentialFile],
+    ) -> Result<(), Error> {
+        let hashes = files.iter().map(|file| (file.name.clone(), file.token.hash().to_vec()));
+        let (authority, token_hashes) = (Some(authority), hashes.collect());
+        self.client.administer(proto::RenewTrustRequest { authority, token_hashes }).await.map(drop)
+    }
+
+    /// Asks one node, once, to found the cluster of its seed. Changes nothing if a cluster exists.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] while this or another listed node does not answer; refused as `INIT_REFUSED`. The
+    /// call is safe to repeat after any error.
+    pub async fn init(&self, endpoint: &str) -> Result<proto::InitResponse, Error> {
+        self.client.ask(endpoint, proto::InitRequest::default()).await
+    }
+
+    /// The names that the cluster's seed admits. Linearizable.
+    ///
+    /// # Errors
+    /// As for any read; refused as `UNIMPLEMENTED` by a release without seeds.
+    pub async fn seed(&self) -> Result<proto::GetSeedResponse, Error> {
+        self.client.read(proto::GetSeedRequest {}).await
+    }
+
+    /// Replaces the secret of the seed if one is given, admits names, and takes names out.
+    ///
+    /// # Errors
+    /// As for any write; refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.
+    pub async fn change_seed(
+        &self,
+        secret: Option<&Token>,
+        admit: &[String],
+        revoke: &[String],
+    ) -> Result<(), Error> {
+        let secret_hash = secret.map(|secret| secret.hash().to_vec()).unwrap_or_default();
+        let request =
+            proto::ChangeSeedRequest { secret_hash, admit: admit.into(), revoke: revoke.into() };
+        self.client.administer(request).await.map(drop)
+    }
+}
+
+numbered! {
+    GetSecurityRequest {}
+    GetSecurityResponse {}
+    ListTrustRequest {}
+    ListTrustResponse {}
+    AddCredentialRequest {}
+    AddCredentialResponse {}
+    RemoveCredentialRequest {}
+    RemoveCredentialResponse {}
+    RotateCredentialRequest {}
+    RotateCredentialResponse {}
+    FinishRotationRequest {}
+    FinishRotationResponse {}
+    InviteRequest {}
+    InviteResponse {}
+    RevokeInvitationRequest {}
+    RevokeInvitationResponse {}
+    SecureRequest {}
+    SecureResponse {}
+    RenewTrustRequest {}
+    RenewTrustResponse {}
+    InitRequest {}
+    InitResponse {}
+    GetSeedRequest {}
+    GetSeedResponse {}
+    ChangeSeedRequest {}
+    ChangeSeedResponse {}
+}

@@ -1,0 +1,333 @@
+//! Watching: every change of a namespace, in order, whatever happens to the nodes.
+//!
+//! The model: a watch has one stream open, to whichever node takes it, and a cursor behind the last
+//! change that it handed out. When the stream breaks or falls silent it opens the next one, at
+//! another node if it can, from its cursor on.
+//!
+//! Invariants:
+//! - The cursor moves only over what was handed out, or what a node says holds nothing of interest;
+//!   so nothing is missing and nothing comes twice.
+//! - A watch stays with the cluster that it began in, and ends when another one has replaced that.
+//! - A node that does not remember far enough back ends the watch only if no other node that answers
+//!   does remember.
+
+pub(super) mod events;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+use tokio::time::Instant;
+use tonic::Streaming;
+
+use self::events::{Change, WatchFilter, change, filter};
+use crate::engine::{
+    Answer, Client, ClusterId, Endpoint, Pool, Refusal, meant_for, spoils_connection, stub,
+};
+use crate::ground::{Attempt, CALL_TIMEOUT_MAX, Cause, Error, Header};
+
+/// How often an idle stream says how far it has come.
+const PROGRESS: Duration = Duration::from_secs(1);
+/// Silence after which a stream counts as broken.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// Pause after all endpoints have failed; doubles from round to round.
+const PAUSE_FIRST: Duration = Duration::from_millis(20);
+/// Longest pause between rounds.
+const PAUSE_MAX: Duration = Duration::from_millis(400);
+
+/// Options of a watch. [`WatchOptions::default`] watches all changes in the namespace from now on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WatchOptions {
+    /// The first revision to report; `None` means from now on.
+    pub from_revision: Option<u64>,
+    /// Changes that match any of these filters are reported; without filters, every change is.
+    pub filters: Vec<WatchFilter>,
+}
+
+/// A stream of changes. Dropping it ends the watch.
+#[derive(Debug)]
+pub struct Watch {
+    client: Client,
+    /// What is watched; none until the first stream has said it.
+    cluster: Option<ClusterId>,
+    filters: Vec<proto::WatchFilter>,
+    /// Everything up to this revision was handed out or holds nothing of interest. None until the
+    /// first stream has said where it begins.
+    cursor: Option<u64>,
+    /// Received and not yet handed out, all behind the cursor; and where the cursor goes when the
+    /// last of them is.
+    received: VecDeque<proto::WatchEvent>,
+    through: u64,
+    stream: Option<Stream>,
+    /// Where the last stream was, to try others first.
+    last: Option<Arc<str>>,
+}
+
+#[derive(Debug)]
+struct Stream {
+    endpoint: Arc<Endpoint>,
+    responses: Streaming<proto::WatchResponse>,
+}
+
+impl Client {
+    /// Watches the changes in this client's namespace.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if no node accepted the watch within the call time-out, and
+    /// [`Error::Refused`] as for [`Watch::next`].
+    pub async fn watch(&self, options: WatchOptions) -> Result<Watch, Error> {
+        let filters = options.filters.iter().map(filter).collect();
+        Watch::open(self.clone(), filters, options.from_revision).await
+    }
+}
+
+impl Watch {
+    /// Opens a watch of these changes, for [`Watch::next_event`]; from now on without a revision.
+    pub(crate) async fn open_for(
+        client: Client,
+        what: proto::watch_filter::What,
+        from_revision: Option<u64>,
+    ) -> Result<Watch, Error> {
+        Watch::open(client, vec![proto::WatchFilter { what: Some(what) }], from_revision).await
+    }
+
+    /// Every change that is acknowledged after this returns will be handed out.
+    async fn open(
+        client: Client,
+        filters: Vec<proto::WatchFilter>,
+        from_revision: Option<u64>,
+    ) -> Result<Watch, Error> {
+        let cursor = from_revision.map(|from| from.saturating_sub(1));
+        let mut watch = Watch {
+            client,
+            cluster: None,
+            filters,
+            cursor,
+            received: VecDeque::new(),
+            through: cursor.unwrap_or(0),
+            stream: None,
+            last: None,
+        };
+        watch.connect().await?;
+        Ok(watch)
+    }
+
+    /// All changes up to this revision have been reported. A new watch from the next revision continues
+    /// where this one stands.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.cursor.unwrap_or(0)
+    }
+
+    /// Waits for the next change and returns it. The future can be dropped and the call repeated without
+    /// losing changes.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if no node could be reached within the client's call time-out; calling again
+    /// continues at the same position. [`Error::Refused`] with reason `COMPACTED` if no node still has the
+    /// changes from there on, or if another cluster has replaced the watched one: read the state and start
+    /// a new watch from its revision.
+    pub async fn next(&mut self) -> Result<Change, Error> {
+        loop {
+            if let Some(change) = change(self.next_event().await?) {
+                return Ok(change);
+            }
+        }
+    }
+
+    /// As [`Watch::next`], for changes of all kinds.
+    pub(crate) async fn next_event(&mut self) -> Result<proto::WatchEvent, Error> {
+        loop {
+            if let Some(change) = self.received.pop_front() {
+                let is_last_of_revision =
+                    self.received.front().is_none_or(|next| next.revision > change.revision);
+                if self.received.is_empty() {
+                    self.cursor = Some(self.through);
+                } else if is_last_of_revision {
+                    self.cursor = Some(change.revision);
+                }
+                return Ok(change);
+            }
+            let Some(stream) = &mut self.stream else {
+                self.connect().await?;
+                continue;
+            };
+            match tokio::time::timeout(SILENCE_MAX, stream.responses.message()).await {
+                Ok(Ok(Some(response))) => self.take_in(response),
+                // The node stops, or cut off a slow reader; or it has become silent.
+                Ok(Ok(None) | Err(_)) | Err(_) => self.break_off(),
+            }
+        }
+    }
+
+    fn take_in(&mut self, response: proto::WatchResponse) {
+        let through = response.header.as_ref().map_or(self.through, |header| header.revision);
+        self.through = self.through.max(through);
+        let header = response.header.as_ref().map(Header::from).unwrap_or_default();
+        self.client.pool().learn(&header, &response);
+        self.received.extend(response.events);
+        if self.received.is_empty() {
+            self.cursor = Some(self.through);
+        }
+    }
+
+    fn break_off(&mut self) {
+        if let Some(stream) = self.stream.take() {
+            self.last = Some(stream.endpoint.address().clone());
+        }
+    }
+
+    /// Opens a stream at any node, from the cursor on.
+    async fn connect(&mut self) -> Result<(), Error> {
+        let pool = self.client.pool();
+        let started = Instant::now();
+        let deadline = started + self.client.call_timeout().min(CALL_TIMEOUT_MAX);
+        let mut attempts = BTreeMap::new();
+        let mut pause = PAUSE_FIRST;
+        if let Some(faults) = pool.faults() {
+            for (endpoint, message) in faults {
+                note(&mut attempts, &endpoint, None, message);
+            }
+            return Err(unavailable(started, attempts));
+        }
+        loop {
+            let request = self.request();
+            let cluster = pool.cluster_of_watch(self.cluster.as_ref(), &request)?;
+            // A node that refuses for its lack of memory, when all others have been asked.
+            let mut refused = None;
+            let mut others_may_answer = false;
+            for endpoint in self.in_order(&pool) {
+                let request = meant_for(cluster.as_ref(), request.clone());
+                let opening = self.open_at(&pool, &endpoint, request);
+                match tokio::time::timeout_at(deadline, opening).await {
+                    Err(_) => {
+                        note(&mut attempts, endpoint.address(), None, "no answer".to_owned());
+                        return Err(unavailable(started, attempts));
+                    }
+                    Ok(Ok(responses)) => {
+                        endpoint.mark_good();
+                        self.stream = Some(Stream { endpoint, responses });
+                        return pool.check_one_cluster(started.elapsed()).await;
+                    }
+                    Ok(Err(Answer::Refused(refusal))) => {
+                        let is_about_node = matches!(
+                            refusal.reason.as_str(),
+                            "COMPACTED" | "TOO_MANY_WATCHES" | "UNIMPLEMENTED"
+                        );
+                        if !is_about_node {
+                            return Err(refusal.into_error());
+                        }
+                        let reason = Some(refusal.reason.clone());
+                        note(&mut attempts, endpoint.address(), reason, refusal.message.clone());
+                        refused = Some(refusal);
+                    }
+                    Ok(Err(Answer::Elsewhere { reason, message, .. })) => {
+                        others_may_answer = true;
+                        note(&mut attempts, endpoint.address(), Some(reason), message);
+                    }
+                    Ok(Err(Answer::Unknown { reason, message, .. })) => {
+                        endpoint.mark_bad();
+                        note(&mut attempts, endpoint.address(), reason, message);
+                    }
+                    Ok(Err(Answer::NotSent { message })) => {
+                        endpoint.mark_bad();
+                        note(&mut attempts, endpoint.address(), None, message);
+                    }
+                }
+            }
+            if let Some(refusal) = refused
+                && !others_may_answer
+            {
+                return Err(Refusal::into_error(refusal));
+            }
+            let pausing = pause.mul_f64(rand::random_range(0.5..1.0));
+            if Instant::now() + pausing >= deadline {
+                return Err(unavailable(started, attempts));
+            }
+            tokio::time::sleep(pausing).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// All endpoints, in no order, so that watches spread over the nodes; those that failed lately
+    /// behind the others, the one that has just failed last of all.
+    fn in_order(&self, pool: &Pool) -> Vec<Arc<Endpoint>> {
+        let mut endpoints = pool.in_order();
+        endpoints.sort_by_cached_key(|endpoint| {
+            let has_failed = self.last.as_ref() == Some(endpoint.address());
+            (has_failed, endpoint.is_avoided(), rand::random::<u32>())
+        });
+        endpoints
+    }
+
+    /// What is asked of a node.
+    fn request(&self) -> proto::WatchRequest {
+        proto::WatchRequest {
+            namespace: self.client.namespace().to_owned(),
+            from_revision: self.cursor.map_or(0, |cursor| cursor + 1),
+            filters: self.filters.clone(),
+            progress_ms: u32::try_from(PROGRESS.as_millis()).unwrap_or(0),
+        }
+    }
+
+    /// Opens a stream at one node, and waits until it says where it begins.
+    async fn open_at(
+        &mut self,
+        pool: &Pool,
+        endpoint: &Endpoint,
+        request: tonic::Request<proto::WatchRequest>,
+    ) -> Result<Streaming<proto::WatchResponse>, Answer> {
+        let connection = endpoint
+            .connection()
+            .await
+            .map_err(|message| Answer::NotSent { message: message.to_string() })?;
+        let opened = async {
+            let mut client = stub!(watch_client::WatchClient, connection.channel.clone());
+            let mut responses = client.watch(request).await?.into_inner();
+            let first = responses.message().await?;
+            Ok((responses, first))
+        };
+        let silent = Err(tonic::Status::deadline_exceeded("no answer"));
+        let opened = tokio::time::timeout(SILENCE_MAX, opened).await.unwrap_or(silent);
+        let (responses, first) = opened.map_err(|status| {
+            if spoils_connection(&status) {
+                endpoint.forget(&connection);
+            }
+            pool.hear(endpoint, Answer::from_status(&status))
+        })?;
+        let first = first.unwrap_or_default();
+        let header = first.header.as_ref().map(Header::from).unwrap_or_default();
+        pool.observe(endpoint, &header, false).map_err(|message| Answer::Unknown {
+            reason: None,
+            message,
+            header: None,
+        })?;
+        pool.learn(&header, &first);
+        if self.cluster.is_none() && !header.cluster_id.is_empty() {
+            self.cluster = Some(ClusterId::from(header.cluster_id));
+        }
+        // What a watch from now on begins with. Afterwards it is the node that says again what we
+        // have asked for.
+        self.cursor.get_or_insert(header.revision);
+        self.through = self.through.max(self.cursor.unwrap_or(0));
+        Ok(responses)
+    }
+}
+
+fn note(
+    attempts: &mut BTreeMap<Arc<str>, Attempt>,
+    address: &Arc<str>,
+    reason: Option<String>,
+    message: String,
+) {
+    let attempt = Attempt { endpoint: address.to_string(), reason, message };
+    attempts.insert(address.clone(), attempt);
+}
+
+fn unavailable(started: Instant, attempts: BTreeMap<Arc<str>, Attempt>) -> Error {
+    let seconds = started.elapsed().as_secs_f64();
+    let summary = format!("watch.watch got no answer within {seconds:.1} s");
+    let cause = Cause { summary, attempts: attempts.into_values().collect() };
+    Error::Unavailable { cause, header: None }
+}

@@ -1,0 +1,266 @@
+//! What one node answered to one attempt: the inverse of the node's map from refusals to gRPC statuses.
+//!
+//! Invariants:
+//! - Only a status that carries Holdfast's own `ErrorInfo` with `applied = no` is a definite answer
+//!   (or `UNIMPLEMENTED`, with which a server says that it has no such method). Anything else,
+//!   broken connections first of all, leaves the outcome of that copy unknown.
+//! - Nothing is guessed from message texts.
+
+use std::collections::BTreeMap;
+
+use tonic::{Code, Status};
+use tonic_types::{ErrorInfo, StatusExt as _};
+
+use crate::ground::{Error, Header, is_lost_session};
+
+/// The `domain` of every `ErrorInfo` that a Holdfast node attaches.
+const DOMAIN: &str = "holdfast";
+/// What is reported of an endpoint that has a copy of the call and says nothing.
+pub(crate) const SILENCE: &str = "no answer";
+
+/// What one node said about one copy of a call that it did not carry out.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// Refused: this copy changed nothing.
+    Refused(Refusal),
+    /// The node cannot carry calls out at present; this copy changed nothing.
+    Elsewhere { reason: String, message: String, header: Option<Box<Header>> },
+    /// Nobody knows what became of this copy. `reason` is none if the node did not answer.
+    Unknown { reason: Option<String>, message: String, header: Option<Box<Header>> },
+    /// This copy never left: there was no connection.
+    NotSent { message: String },
+}
+
+/// A refusal as it came, and what it says about other copies of the same write.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    pub(crate) reach: Reach,
+    pub(crate) reason: String,
+    pub(crate) code: Code,
+    pub(crate) message: String,
+    pub(crate) fields: BTreeMap<String, String>,
+    pub(crate) header: Option<Box<Header>>,
+}
+
+/// How far a refusal reaches, as the node says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Follows from the request alone: every copy of it is refused.
+    Request,
+    /// Decided when the write was applied and remembered under its seq, if it went through the log,
+    /// as every resent copy does: every copy gets the same answer.
+    Outcome,
+    /// The session or the seq is gone from the cluster's memory: no copy will be answered again.
+    Forgotten,
+    /// About this copy alone: another one may fare differently.
+    Copy,
+}
+
+impl Refusal {
+    pub(crate) fn into_error(self) -> Error {
+        let Refusal { reason, code, message, fields, header, .. } = self;
+        Error::Refused { reason, code, message, fields, header }
+    }
+}
+
+impl Answer {
+    /// Reads a status, from whoever made it: a node, or the transport on this side.
+    pub(crate) fn from_status(status: &Status) -> Answer {
+        if is_connect_error(status) {
+            return Answer::NotSent { message: deepest_cause(status) };
+        }
+        let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
+        let Some(info) = info else { return Answer::from_bare_status(status) };
+        let header = Some(Box::new(header_from(&info)));
+        let message = status.message().to_owned();
+        let is_definite = info.metadata.get("applied").is_some_and(|applied| applied == "no");
+        if !is_definite {
+            return Answer::Unknown { reason: Some(info.reason), message, header };
+        }
+        let said = info.metadata.get("reach").map(String::as_str);
+        let reach = match said.unwrap_or_else(|| unsaid_reach(&info.reason, status.code())) {
+            "node" => return Answer::Elsewhere { reason: info.reason, message, header },
+            "request" => Reach::Request,
+            "outcome" => Reach::Outcome,
+            "forgotten" => Reach::Forgotten,
+            _ => Reach::Copy,
+        };
+        let fields = info.metadata.into_iter().filter(|(name, _)| !is_header_field(name)).collect();
+        let (reason, code) = (info.reason, status.code());
+        Answer::Refused(Refusal { reach, reason, code, message, fields, header })
+    }
+
+    /// What the answer is worth if it came from a node of another cluster: nothing was done in ours
+    /// if that node did nothing.
+    pub(crate) fn in_foreign_cluster(self, message: String) -> Answer {
+        let reason = "FOREIGN_CLUSTER".to_owned();
+        match self {
+            Answer::Refused(_) | Answer::Elsewhere { .. } => {
+                Answer::Elsewhere { reason, message, header: None }
+            }
+            Answer::Unknown { .. } => {
+                Answer::Unknown { reason: Some(reason), message, header: None }
+            }
+            Answer::NotSent { message } => Answer::NotSent { message },
+        }
+    }
+
+    /// The header that came with the answer.
+    pub(crate) fn header(&self) -> Option<&Header> {
+        match self {
+            Answer::Refused(Refusal { header, .. })
+            | Answer::Elsewhere { header, .. }
+            | Answer::Unknown { header, .. } => header.as_deref(),
+            Answer::NotSent { .. } => None,
+        }
+    }
+
+    /// A status without Holdfast's details: from the transport, or from another kind of server.
+    fn from_bare_status(status: &Status) -> Answer {
+        if status.code() == Code::Unimplemented && std::error::Error::source(status).is_none() {
+            return Answer::Refused(Refusal {
+                reach: Reach::Copy,
+                reason: "UNIMPLEMENTED".to_owned(),
+                code: status.code(),
+                message: "the server does not support this call; is it a Holdfast node of this \
+                          version?"
+                    .to_owned(),
+                fields: BTreeMap::new(),
+                header: None,
+            });
+        }
+        // With these either side says that the time was up.
+        let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
+        let message = if is_late { SILENCE.to_owned() } else { deepest_cause(status) };
+        Answer::Unknown { reason: None, message, header: None }
+    }
+}
+
+/// The reach that is safe to assume for a node of an older release, which names none.
+fn unsaid_reach(reason: &str, code: Code) -> &'static str {
+    match (reason, code) {
+        ("OVERLOADED" | "OTHER_CLUSTER", _) | (_, Code::Unavailable) => "node",
+        _ if is_lost_session(reason) => "forgotten",
+        (_, Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition) => "outcome",
+        _ => "copy",
+    }
+}
+
+/// Whether a call needs a new connection: this one has failed, or was made with a credential file that may have
+/// been replaced since.
+pub(crate) fn spoils_connection(status: &Status) -> bool {
+    status.code() == Code::Unauthenticated
+        || (has_source::<tonic::transport::Error>(status)
+            && !has_source::<tonic::TimeoutExpired>(status))
+}
+
+/// tonic wraps in `ConnectError` only what happens before a connection exists, so the request that
+/// waited for it was not written anywhere.
+fn is_connect_error(status: &Status) -> bool {
+    has_source::<tonic::ConnectError>(status)
+}
+
+fn has_source<E: std::error::Error + 'static>(status: &Status) -> bool {
+    let mut source = std::error::Error::source(status);
+    while let Some(error) = source {
+        if error.is::<E>() {
+            return true;
+        }
+        source = error.source();
+    }
+    false
+}
+
+/// The innermost message of a chain of errors, which is the one that says what happened.
+pub(crate) fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut deepest = error;
+    while let Some(source) = deepest.source() {
+        deepest = source;
+    }
+    match deepest.downcast_ref::<Status>() {
+        Some(status) if status.message().is_empty() => status.code().description().to_owned(),
+        Some(status) => status.message().to_owned(),
+        None => deepest.to_string(),
+    }
+}
+
+fn is_header_field(name: &str) -> bool {
+    let header = ["cluster_id", "node_id", "leader_id", "leader_endpoint", "revision", "term"];
+    header.contains(&name) || matches!(name, "applied" | "reach")
+}
+
+fn header_from(info: &ErrorInfo) -> Header {
+    let text = |name: &str| info.metadata.get(name).cloned().unwrap_or_default();
+    let number = |name: &str| text(name).parse().unwrap_or_default();
+    Header {
+        cluster_id: text("cluster_id"),
+        node_id: number("node_id"),
+        revision: number("revision"),
+        term: number("term"),
+        leader_id: number("leader_id"),
+        leader_endpoint: text("leader_endpoint"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Statuses as nodes make them, read back.
+
+    use std::collections::HashMap;
+
+    use tonic_types::ErrorDetails;
+
+    use super::*;
+
+    fn status(code: Code, reason: &str, domain: &str, applied: Option<&str>) -> Status {
+        let mut metadata = HashMap::from([
+            ("cluster_id".to_owned(), "c".to_owned()),
+            ("node_id".to_owned(), "2".to_owned()),
+            ("leader_id".to_owned(), "3".to_owned()),
+            ("leader_endpoint".to_owned(), "host:1".to_owned()),
+            ("revision".to_owned(), "40".to_owned()),
+            ("term".to_owned(), "5".to_owned()),
+            ("actual".to_owned(), "7".to_owned()),
+        ]);
+        metadata.extend(applied.map(|applied| ("applied".to_owned(), applied.to_owned())));
+        let details = ErrorDetails::with_error_info(reason, domain, metadata);
+        Status::with_error_details(code, "what and why", details)
+    }
+
+    fn read(code: Code, reason: &str) -> Answer {
+        Answer::from_status(&status(code, reason, DOMAIN, Some("no")))
+    }
+
+    // G5
+    #[test]
+    fn only_applied_no_is_definite() {
+        for applied in [None, Some("unknown"), Some("yes"), Some("")] {
+            let answer =
+                Answer::from_status(&status(Code::NotFound, "UNKNOWN_OBJECT", DOMAIN, applied));
+            assert!(matches!(answer, Answer::Unknown { reason: Some(_), .. }), "{answer:?}");
+        }
+        let foreign = status(Code::NotFound, "UNKNOWN_OBJECT", "example.org", Some("no"));
+        let answer = Answer::from_status(&foreign);
+        assert!(matches!(answer, Answer::Unknown { reason: None, .. }), "{answer:?}");
+        let bare = Answer::from_status(&Status::invalid_argument("from a proxy"));
+        assert!(matches!(bare, Answer::Unknown { reason: None, .. }), "{bare:?}");
+    }
+
+    #[test]
+    fn header_and_fields_come_apart() {
+        let Answer::Refused(refusal) = read(Code::NotFound, "UNKNOWN_OBJECT") else {
+            panic!("it is a refusal");
+        };
+        let expected = Header {
+            cluster_id: "c".to_owned(),
+            node_id: 2,
+            revision: 40,
+            term: 5,
+            leader_id: 3,
+            leader_endpoint: "host:1".to_owned(),
+        };
+        assert_eq!(refusal.header.as_deref(), Some(&expected));
+        assert_eq!(refusal.fields, BTreeMap::from([("actual".to_owned(), "7".to_owned())]));
+        assert_eq!(refusal.into_error().to_string(), "what and why");
+    }
+}

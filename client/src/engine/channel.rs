@@ -1,0 +1,36 @@
+//! The gRPC channel of a connection, and the generated clients on it.
+
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::interceptor::{InterceptedService, Interceptor};
+
+/// Largest response that is taken in, in bytes: 256 values of 1 MiB, the most that one read can
+/// return, with room for their names.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 260 << 20;
+
+/// A connection whose calls carry the client's token, if it has one.
+pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
+
+/// Adds the token to a call.
+#[derive(Clone, Default)]
+pub(crate) struct Bearer(pub(super) Option<AsciiMetadataValue>);
+
+impl Interceptor for Bearer {
+    fn call(
+        &mut self,
+        mut request: tonic::Request<()>,
+    ) -> Result<tonic::Request<()>, tonic::Status> {
+        if let Some(token) = &self.0 {
+            request.metadata_mut().insert("authorization", token.clone());
+        }
+        Ok(request)
+    }
+}
+
+/// A generated client, with the response limit raised.
+macro_rules! stub {
+    ($module:ident::$client:ident, $channel:expr) => {
+        holdfast_proto::v1::$module::$client::new($channel)
+            .max_decoding_message_size($crate::engine::RESPONSE_BYTES_MAX)
+    };
+}
+pub(crate) use stub;

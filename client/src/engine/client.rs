@@ -1,0 +1,293 @@
+//! The client: what its facades share, and how a call goes through it.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+use tokio::sync::watch;
+
+use super::call::{self, Run};
+use super::cluster_id::ClusterId;
+use super::credential::Credential;
+use super::key_queue::KeyQueue;
+use super::pending::{Pending, Sent};
+use super::pool::Pool;
+use super::progress::Kind;
+use super::rpc::{Call, Write};
+use super::session::{Session, Sessions};
+use crate::ground::{BootTime, ClientConfig, Deadline, Error};
+
+/// Most spare sessions. Each new lease takes one, so a few are enough for many tasks.
+const SPARES_MAX: usize = 16;
+
+/// A client of one cluster. Clones share connections and session; cloning is cheap.
+///
+/// Nothing connects before the first call. All calls need a tokio runtime, and a client stays with
+/// the runtime of its first call.
+///
+/// # Calls
+///
+/// Every call is tried on all endpoints, the leader first, until a node answers or the time-out passes.
+/// Reads are linearizable unless their name says `local`. A write is applied at most once, even if it was
+/// sent several times.
+///
+/// Dropping the future of a write cancels it: nothing more is sent, and the outcome is unknown if something
+/// was already sent. A copy still in flight may be applied until a later write, started while no other
+/// write was pending, has been answered. After that the cluster refuses the copy as stale.
+#[derive(Debug, Clone)]
+pub struct Client {
+    shared: Arc<Shared>,
+    namespace: Arc<str>,
+    call_timeout: Duration,
+    reads_locally: bool,
+}
+
+#[derive(Debug)]
+struct Shared {
+    pool: Arc<Pool>,
+    sessions: Sessions,
+    /// Orders the transactions of this client and its clones.
+    queue: Arc<KeyQueue>,
+    /// The sessions of closed leases, for the next ones. A std lock: held for a push or a pop.
+    spares: Mutex<Vec<Arc<Session>>>,
+    /// Each task that frees a lock holds a receiver.
+    closing: watch::Sender<()>,
+    /// When the runtime dropped the first of these tasks.
+    exit_began: OnceLock<BootTime>,
+}
+
+impl Shared {
+    fn new(pool: Arc<Pool>, sessions: Sessions, queue: Arc<KeyQueue>) -> Arc<Shared> {
+        let (spares, closing) = (Mutex::default(), watch::Sender::new(()));
+        Arc::new(Shared { pool, sessions, queue, spares, closing, exit_began: OnceLock::new() })
+    }
+
+    fn spares(&self) -> MutexGuard<'_, Vec<Arc<Session>>> {
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Client {
+    /// Creates a client. Does no IO and cannot fail: an error in the configuration, such as an invalid
+    /// address, is reported by the first call.
+    #[must_use]
+    pub fn connect(config: ClientConfig) -> Client {
+        Client::connect_with(config, None)
+    }
+
+    /// As [`Client::connect`]. With a credential, the client uses TLS and never plain text.
+    ///
+    /// ```no_run
+    /// use holdfast_client::{Client, ClientConfig, Credential};
+    ///
+    /// let credential = Credential::read("ci.credential")?;
+    /// let config = ClientConfig::new(&credential.file().endpoints);
+    /// let client = Client::connect_with(config, Some(credential));
+    /// # std::io::Result::Ok(())
+    /// ```
+    #[must_use]
+    pub fn connect_with(config: ClientConfig, credential: Option<Credential>) -> Client {
+        let is_unnamed = matches!(config.namespace.as_str(), "" | "default");
+        let own = credential.as_ref().and_then(|credential| credential.file().namespace.as_deref());
+        let namespace = Arc::from(own.filter(|_| is_unnamed).unwrap_or(&config.namespace));
+        let call_timeout = config.call_timeout;
+        let sessions = Sessions::new(config.session_idle);
+        let pool = Arc::new(Pool::new(Arc::new(config), credential));
+        let shared = Shared::new(pool, sessions, Arc::default());
+        Client { shared, namespace, call_timeout, reads_locally: false }
+    }
+
+    /// Returns the same client with another time-out for each call; see [`ClientConfig::call_timeout`].
+    #[must_use]
+    pub fn with_timeout(&self, call_timeout: Duration) -> Client {
+        Client { call_timeout, ..self.clone() }
+    }
+
+    /// Returns the same client for another namespace. Empty means the only namespace of its credential, or
+    /// else `default`.
+    #[must_use]
+    pub fn with_namespace(&self, namespace: &str) -> Client {
+        let credential = namespace.is_empty().then(|| self.shared.pool.credential()).flatten();
+        let own = credential.as_ref().and_then(|credential| credential.file().namespace.as_deref());
+        let namespace = own.unwrap_or(namespace);
+        Client { namespace: Arc::from(namespace), ..self.clone() }
+    }
+
+    /// The same client for reads that need no quorum: one node answers with the state that it has applied,
+    /// which may be out of date. Use it for reading only.
+    #[must_use]
+    pub fn with_local_reads(&self) -> Client {
+        Client { reads_locally: true, ..self.clone() }
+    }
+
+    /// The same client with a session that it shares with nobody but its clones.
+    pub(crate) fn with_own_session(&self) -> Client {
+        let pool = self.shared.pool.clone();
+        let spare = self.shared.spares().pop();
+        let sessions = Sessions::starting_with(pool.config().session_idle, spare);
+        Client { shared: Shared::new(pool, sessions, self.shared.queue.clone()), ..self.clone() }
+    }
+
+    /// Takes the session from a client of [`Client::with_own_session`], unless there are enough spare ones.
+    pub(crate) fn keep_session_of(&self, own: &Client) {
+        let mut spares = self.shared.spares();
+        if spares.len() < SPARES_MAX {
+            spares.extend(own.shared.sessions.take());
+        }
+    }
+
+    /// [`Client::close`] waits until the result is dropped.
+    pub(crate) fn begin_closing(&self) -> watch::Receiver<()> {
+        self.shared.closing.subscribe()
+    }
+
+    /// When this was first called.
+    pub(crate) fn exit_began(&self) -> BootTime {
+        *self.shared.exit_began.get_or_init(BootTime::now)
+    }
+
+    /// A client for another runtime, which takes over the session and talks to this cluster only.
+    pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Client {
+        let pool = Arc::new(self.shared.pool.reconnected(cluster));
+        let sessions =
+            Sessions::starting_with(pool.config().session_idle, self.shared.sessions.take());
+        Client { shared: Shared::new(pool, sessions, Arc::default()), ..self.clone() }
+    }
+
+    /// The time-out for each call of this client.
+    #[must_use]
+    pub fn call_timeout(&self) -> Duration {
+        self.call_timeout
+    }
+
+    /// The namespace of this client's calls, as configured or as its credential says.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    /// Addresses of all known nodes: the configured ones, then those learned from answers.
+    #[must_use]
+    pub fn endpoints(&self) -> Vec<String> {
+        self.shared.pool.addresses()
+    }
+
+    /// Waits until the locks that were dropped are free, and ends the client's sessions, so that the cluster
+    /// does not keep them until they expire. Call it at the end of a short-lived program, when all writes have
+    /// returned. A later write opens a new session, and a [`HeldLock`](crate::HeldLock) that still exists stays
+    /// held until it is dropped.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if no node answered: the sessions then expire by themselves.
+    pub async fn close(&self) -> Result<(), Error> {
+        // Other tasks may go on dropping locks. One that is not freed here is free when its ttl has passed.
+        let _ = tokio::time::timeout(self.call_timeout, self.shared.closing.closed()).await;
+        let mut sessions = std::mem::take(&mut *self.shared.spares());
+        sessions.extend(self.shared.sessions.take());
+        let closed = sessions.into_iter().map(|session| self.close_session(session));
+        futures::future::join_all(closed).await.into_iter().collect()
+    }
+
+    async fn close_session(&self, session: Arc<Session>) -> Result<(), Error> {
+        let request = proto::CloseSessionRequest { session_id: session.id };
+        match self.run(Kind::Read, session.cluster.clone(), request).await {
+            Err(error) if !error.is_session_gone() && !error.is_of_other_cluster() => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// How fresh the reads of this client are.
+    pub(crate) fn read_options(&self) -> Option<proto::ReadOptions> {
+        self.reads_locally.then_some(proto::ReadOptions { local: true })
+    }
+
+    /// Makes a call that may be repeated at will.
+    pub(crate) async fn read<C: Call>(&self, request: C) -> Result<C::Response, Error> {
+        self.read_by(Deadline::after(self.call_timeout), request).await
+    }
+
+    /// As [`Client::read`], with a deadline of its own.
+    pub(crate) async fn read_by<C: Call>(
+        &self,
+        deadline: Deadline,
+        request: C,
+    ) -> Result<C::Response, Error> {
+        let cluster = self.shared.pool.cluster_of(&request)?;
+        call::run(&self.shared.pool, Kind::Read, cluster, deadline, &request).await
+    }
+
+    /// Makes a change of the cluster itself, which has no session.
+    pub(crate) async fn administer<C: Call>(&self, request: C) -> Result<C::Response, Error> {
+        if !self.shared.pool.is_of_one_cluster() {
+            // Any answer makes sure of that.
+            let read = Some(proto::ReadOptions { local: true });
+            match self.read(proto::ListMembersRequest { read }).await {
+                Err(error) if error.reason() == Some("TWO_CLUSTERS") => return Err(error),
+                Err(error @ Error::Unavailable { .. }) => return Err(error.before_sending()),
+                // Whoever answers can be asked for the change.
+                Ok(_) | Err(_) => {}
+            }
+        }
+        let cluster = self.shared.pool.cluster_of(&request)?;
+        self.run(Kind::Admin, cluster, request).await
+    }
+
+    async fn run<C: Call>(
+        &self,
+        kind: Kind,
+        cluster: Option<ClusterId>,
+        request: C,
+    ) -> Result<C::Response, Error> {
+        let deadline = Deadline::after(self.call_timeout);
+        call::run(&self.shared.pool, kind, cluster, deadline, &request).await
+    }
+
+    /// Asks one node, once.
+    pub(crate) async fn ask<C: Call>(
+        &self,
+        address: &str,
+        request: C,
+    ) -> Result<C::Response, Error> {
+        let endpoint = self.shared.pool.at(address);
+        let deadline = Deadline::after(self.call_timeout);
+        call::run_at(&self.shared.pool, endpoint, deadline, request).await
+    }
+
+    pub(crate) fn queue(&self) -> &Arc<KeyQueue> {
+        &self.shared.queue
+    }
+
+    pub(crate) fn shared_namespace(&self) -> &Arc<str> {
+        &self.namespace
+    }
+
+    pub(crate) fn pool(&self) -> Arc<Pool> {
+        self.shared.pool.clone()
+    }
+
+    /// Opens the session if there is none, so that the next write need not wait for that.
+    pub(crate) async fn open_session(&self) -> Result<(), Error> {
+        self.session(Deadline::after(self.call_timeout)).await.map(drop)
+    }
+
+    /// Makes a write, exactly once.
+    pub(crate) async fn write<W: Write>(&self, request: W) -> Result<W::Response, Error> {
+        let deadline = Deadline::after(self.call_timeout);
+        // Dropped with this future, or with an unknown outcome, which gives the seq up.
+        let mut pending = Pending::begin(self, request, deadline).await?;
+        match pending.send(Run::Only, deadline).await {
+            Sent::Decided(result) => result,
+            Sent::Open(error) | Sent::Forgotten(error) => Err(error),
+        }
+    }
+
+    /// A session that outlives any write that begins now.
+    pub(crate) async fn session(&self, deadline: Deadline) -> Result<Arc<Session>, Error> {
+        self.shared.sessions.current(&self.shared.pool, deadline).await
+    }
+
+    /// No further write begins in this session; those that have go on.
+    pub(crate) fn leave_session(&self, session: &Arc<Session>) {
+        self.shared.sessions.leave(session);
+    }
+}

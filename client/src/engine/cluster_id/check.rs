@@ -1,0 +1,141 @@
+//! Whether the endpoints that a client was given belong to one cluster.
+//!
+//! The first answer decides which cluster a client uses. Before that answer is handed out, the other
+//! configured endpoints are asked once whose they are; if another cluster lives there, the call fails and
+//! names both. Otherwise it would depend on chance which of them a program uses.
+//!
+//! Endpoints that do not answer about as soon as the first one did hold nobody up: they are not looked at.
+//! A slow first answer may have waited for an election, so its node is asked again to measure the distance.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::join_all;
+use holdfast_proto::v1 as proto;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tonic::Code;
+
+use super::ClusterId;
+use crate::engine::endpoint::Endpoint;
+use crate::engine::pool::Pool;
+use crate::engine::rpc;
+use crate::ground::Error;
+
+/// Shortest time that the other endpoints have to answer: what a busy machine takes, connecting included.
+const WAIT_MIN: Duration = Duration::from_millis(250);
+/// Longest time.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// How many round trips the other endpoints get: one each for TCP, TLS and the call, and one to spare.
+const ROUND_TRIPS: u32 = 4;
+/// How long the endpoints count as divided before they are asked again.
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// What is known about the endpoints of a client.
+#[derive(Debug, Default)]
+pub(crate) struct EndpointCheck {
+    is_certain: AtomicBool,
+    /// The last time that two clusters answered. Whoever asks the endpoints holds it meanwhile, across these
+    /// calls: the others wait for the result.
+    divided: Mutex<Option<(Instant, Error)>>,
+}
+
+impl EndpointCheck {
+    pub(crate) fn is_certain(&self) -> bool {
+        self.is_certain.load(Ordering::Acquire)
+    }
+
+    /// Makes sure of it, once a first answer has come, which took so long.
+    ///
+    /// # Errors
+    /// Refused as `TWO_CLUSTERS`.
+    pub(crate) async fn run(&self, pool: &Pool, first_took: Duration) -> Result<(), Error> {
+        let mut divided = self.divided.lock().await;
+        if self.is_certain() {
+            return Ok(());
+        }
+        if let Some((since, error)) = &*divided
+            && since.elapsed() < AGAIN_AFTER
+        {
+            pool.forget_cluster();
+            return Err(error.clone());
+        }
+        let wait = (first_took * 2).clamp(WAIT_MIN, WAIT_MAX);
+        let Some((own, address)) = pool.cluster_and_address() else { return Ok(()) };
+        let others = pool.configured().into_iter().filter(|other| *other.address() != address);
+        let patience = patience(pool.at(&address), wait).shared();
+        let answers =
+            join_all(others.map(|other| ask_for_cluster(other, wait, patience.clone()))).await;
+        let (ours, strangers): (Vec<_>, Vec<_>) =
+            answers.into_iter().flatten().partition(|(_, cluster)| **cluster == *own);
+        if let Some((elsewhere, other)) = strangers.into_iter().next() {
+            let error = two_clusters((&address, &own), (elsewhere.address(), &other));
+            *divided = Some((Instant::now(), error.clone()));
+            // Whichever answers next is the first again.
+            pool.forget_cluster();
+            return Err(error);
+        }
+        // So that a cluster that is restored there is recognised, even if the first endpoint stays dead.
+        for (endpoint, _) in ours {
+            endpoint.note_cluster(&own, true);
+        }
+        self.is_certain.store(true, Ordering::Release);
+        Ok(())
+    }
+}
+
+/// Ends when the other endpoints have had their time: after `wait`, or earlier if the `first` one is near.
+async fn patience(first: Arc<Endpoint>, wait: Duration) {
+    let began = Instant::now();
+    let measure = async {
+        let connection = first.connection().await.ok()?;
+        rpc::send(&connection, proto::StatusRequest {}, wait, None).await.ok()?;
+        Some(began.elapsed() * ROUND_TRIPS)
+    };
+    let needed = match wait > WAIT_MIN {
+        true => tokio::time::timeout(wait, measure).await.ok().flatten(),
+        false => None,
+    };
+    tokio::time::sleep_until(began + needed.unwrap_or(wait).clamp(WAIT_MIN, wait)).await;
+}
+
+/// The cluster that an endpoint belongs to, if it says so before `patience` ends, which is within `wait`.
+async fn ask_for_cluster(
+    endpoint: Arc<Endpoint>,
+    wait: Duration,
+    patience: impl Future<Output = ()>,
+) -> Option<(Arc<Endpoint>, String)> {
+    let ask = async {
+        let connection = endpoint.connection().await.ok()?;
+        let answer = rpc::send(&connection, proto::StatusRequest {}, wait, None).await;
+        // Most clients never need it again.
+        endpoint.forget(&connection);
+        Some(answer.ok()?.header?.cluster_id)
+    };
+    let cluster = tokio::select! {
+        biased;
+        cluster = ask => cluster?,
+        () = patience => return None,
+    };
+    (!cluster.is_empty()).then_some((endpoint, cluster))
+}
+
+fn two_clusters(one: (&str, &ClusterId), other: (&str, &str)) -> Error {
+    let message = format!(
+        "the endpoints belong to two clusters: {} to cluster {}, and {} to cluster {}; use endpoints of one \
+         cluster only",
+        one.0, one.1, other.0, other.1
+    );
+    let fields = [("endpoint", one.0), ("cluster", one.1), ("other_endpoint", other.0)];
+    let fields = fields.into_iter().chain([("other_cluster", other.1)]);
+    Error::Refused {
+        reason: "TWO_CLUSTERS".to_owned(),
+        code: Code::FailedPrecondition,
+        message,
+        fields: BTreeMap::from_iter(fields.map(|(name, text)| (name.to_owned(), text.to_owned()))),
+        header: None,
+    }
+}

@@ -1,0 +1,225 @@
+//! Numbers that mean something in one cluster only: ids, leases, revisions.
+//!
+//! Every cluster counts from 1, so the numbers of two clusters look alike. A client that has talked to one
+//! cluster only takes any number from its program. Once another cluster has replaced that one, the client
+//! takes only numbers that the new cluster has told it, and refuses all others: the program has to look
+//! them up again.
+//!
+//! Invariant: a number that the present cluster has told is never refused.
+//!
+//! What it cannot notice: an old number that the new cluster has told as well, for something else.
+
+use std::collections::BTreeMap;
+
+/// Most ranges of numbers that are remembered: some megabytes. Ids come in a row mostly, so that a listing of
+/// any length takes a few.
+const RANGES_MAX: usize = 100_000;
+
+/// What a number is the number of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Sort {
+    Object,
+    Master,
+    ChangeSource,
+    Lease,
+    StoredObject,
+    Upload,
+    Revision,
+    Node,
+}
+
+/// A message, whose numbers can be looked at.
+pub(crate) trait Numbered {
+    /// Calls `each` with the first and the last of numbers in a row.
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64));
+}
+
+/// The numbers that a cluster has told.
+#[derive(Debug, Default)]
+pub(crate) struct KnownNumbers {
+    /// The last number of each range, by its first. No two ranges touch.
+    ranges: BTreeMap<(Sort, u64), u64>,
+}
+
+impl KnownNumbers {
+    /// Takes in an answer and the revision that it is of.
+    pub(crate) fn take_in(&mut self, revision: u64, answer: &impl Numbered) {
+        self.add(Sort::Revision, revision, revision);
+        answer.numbers(&mut |sort, first, last| self.add(sort, first, last));
+    }
+
+    /// Whether a watch can begin at this revision: one that was told, or the next one.
+    pub(crate) fn has_revision(&self, from: u64) -> bool {
+        [from, from.saturating_sub(1)].iter().any(|known| self.has(Sort::Revision, *known, *known))
+    }
+
+    /// Whether all numbers of a message were told.
+    pub(crate) fn covers(&self, message: &impl Numbered) -> bool {
+        let mut covers = true;
+        message.numbers(&mut |sort, first, last| covers &= self.has(sort, first, last));
+        covers
+    }
+
+    fn has(&self, sort: Sort, first: u64, last: u64) -> bool {
+        self.before(sort, first).is_some_and(|(_, end)| last <= end)
+    }
+
+    /// The last range that begins at this number or before it.
+    fn before(&self, sort: Sort, number: u64) -> Option<(u64, u64)> {
+        let (&(_, first), &last) = self.ranges.range((sort, 0)..=(sort, number)).next_back()?;
+        Some((first, last))
+    }
+
+    fn add(&mut self, sort: Sort, first: u64, last: u64) {
+        if self.has(sort, first, last) {
+            return;
+        }
+        // A full memory takes a gap for told, rather than forget what was.
+        let is_full = self.ranges.len() >= RANGES_MAX;
+        let (mut first, mut last) = (first, last);
+        match self.before(sort, first) {
+            Some((start, end)) if is_full || end.saturating_add(1) >= first => {
+                (first, last) = (start, last.max(end));
+            }
+            None if is_full => {
+                let next = self.ranges.range((sort, first)..=(sort, u64::MAX)).next();
+                last = next.map_or(last, |(&(_, start), _)| last.max(start - 1));
+            }
+            Some(_) | None => {}
+        }
+        while let Some((start, end)) = self.before(sort, last.saturating_add(1))
+            && start >= first
+        {
+            self.ranges.remove(&(sort, start));
+            last = last.max(end);
+        }
+        self.ranges.insert((sort, first), last);
+    }
+}
+
+/// A field that holds numbers; 0 is none.
+pub(crate) trait Field {
+    fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64));
+}
+
+impl Field for u64 {
+    fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64)) {
+        if *self > 0 {
+            each(sort, *self, *self);
+        }
+    }
+}
+
+impl Field for i64 {
+    fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64)) {
+        // A negative id is none in any cluster, and each refuses it.
+        u64::try_from(*self).unwrap_or(0).each(sort, each);
+    }
+}
+
+impl<F: Field> Field for Option<F> {
+    fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64)) {
+        self.iter().for_each(|field| field.each(sort, each));
+    }
+}
+
+impl<F: Field> Field for Vec<F> {
+    fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64)) {
+        self.iter().for_each(|field| field.each(sort, each));
+    }
+}
+
+impl<M: Numbered> Numbered for Option<M> {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        self.iter().for_each(|message| message.numbers(each));
+    }
+}
+
+impl<M: Numbered> Numbered for Vec<M> {
+    fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
+        self.iter().for_each(|message| message.numbers(each));
+    }
+}
+
+/// Says of messages which fields are numbers and, behind a semicolon, which are messages with numbers. Each service
+/// does so in its own file; a call whose messages are missing does not compile.
+macro_rules! numbered {
+    ($($message:ident { $($field:ident: $sort:ident),* $(; $($part:ident),+)? })*) => {
+        $(impl $crate::engine::Numbered for holdfast_proto::v1::$message {
+            fn numbers(&self, _each: &mut dyn FnMut($crate::engine::Sort, u64, u64)) {
+                $($crate::engine::Field::each(&self.$field, $crate::engine::Sort::$sort, _each);)*
+                $($($crate::engine::Numbered::numbers(&self.$part, _each);)+)?
+            }
+        })*
+    };
+}
+pub(crate) use numbered;
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::v1 as proto;
+
+    use super::*;
+
+    fn ranges(known: &KnownNumbers) -> Vec<(u64, u64)> {
+        known.ranges.iter().map(|(&(_, first), &last)| (first, last)).collect()
+    }
+
+    #[test]
+    fn ranges_that_touch_are_one() {
+        let mut known = KnownNumbers::default();
+        for (first, last) in [(5, 5), (7, 7), (1, 2), (7, 9), (6, 6), (20, 30), (4, 19), (8, 8)] {
+            known.add(Sort::Object, first, last);
+        }
+        assert_eq!(ranges(&known), [(1, 2), (4, 30)]);
+        known.add(Sort::Object, 3, 40);
+        known.add(Sort::Object, u64::MAX, u64::MAX);
+        assert_eq!(ranges(&known), [(1, 40), (u64::MAX, u64::MAX)]);
+        assert!(known.has(Sort::Object, 1, 40) && !known.has(Sort::Object, 40, 41));
+        assert!(!known.has(Sort::Master, 7, 7), "another sort");
+    }
+
+    #[test]
+    fn full_memory_refuses_nothing_that_was_told() {
+        let mut known = KnownNumbers::default();
+        let numbers = || (1..=RANGES_MAX as u64).map(|nth| 3 * nth);
+        numbers().for_each(|number| known.add(Sort::Lease, number, number));
+        assert_eq!(known.ranges.len(), RANGES_MAX);
+        let last = 3 * RANGES_MAX as u64;
+        known.add(Sort::Lease, last + 9, last + 9);
+        assert_eq!(known.ranges.len(), RANGES_MAX);
+        assert!(numbers().all(|number| known.has(Sort::Lease, number, number)));
+        assert!(known.has(Sort::Lease, last + 9, last + 9) && !known.has(Sort::Lease, 4, 4));
+        known.add(Sort::Lease, 1, 1);
+        assert_eq!(known.ranges.len(), RANGES_MAX);
+        assert!(known.has(Sort::Lease, 1, 3));
+        // The first of its sort finds nothing to be added to.
+        known.add(Sort::Object, 1, 1);
+        assert!(known.has(Sort::Object, 1, 1));
+    }
+
+    #[test]
+    fn message_is_covered_once_all_its_numbers_were_told() {
+        let mut known = KnownNumbers::default();
+        let fence = proto::Fence { changesource_id: 3, token: 9, ..Default::default() };
+        let request =
+            proto::SetStateRequest { object_id: 4, fence: Some(fence), ..Default::default() };
+        assert!(!known.covers(&request));
+        known.take_in(7, &proto::GetObjectIdResponse { object_id: 4, ..Default::default() });
+        assert!(!known.covers(&request), "the fence is of another cluster");
+        known.take_in(
+            7,
+            &proto::FindChangeSourceIdResponse { changesource_id: 3, ..Default::default() },
+        );
+        assert!(known.covers(&request));
+        assert!(known.has_revision(7) && known.has_revision(8));
+        assert!(!known.has_revision(6) && !known.has_revision(9));
+        // 0 stands for none.
+        assert!(known.covers(&proto::ListObjectsRequest::default()));
+        let leased = proto::LeaseIdsResponse { first_id: 10, count: 2, ..Default::default() };
+        known.take_in(7, &leased);
+        let load =
+            |ids: &[u64]| proto::LoadObjectsRequest { ids: ids.into(), ..Default::default() };
+        assert!(known.covers(&load(&[11, 10])) && !known.covers(&load(&[11, 12])));
+    }
+}

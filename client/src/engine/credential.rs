@@ -1,0 +1,75 @@
+//! The credential of a client, and connections that use it.
+//!
+//! Invariant: the token is sent only over TLS, to a node that has proved the CA of the same file.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use holdfast_proto::secrets::CredentialFile;
+use holdfast_proto::tls;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tonic::transport::Endpoint;
+
+use super::channel::{Bearer, Channel};
+
+/// A credential file, which gives access to a secured cluster. `holdfast clients add` writes one.
+///
+/// The file is read again for each new connection, so it can be replaced while a program runs.
+#[derive(Debug, Clone)]
+pub struct Credential {
+    path: Arc<PathBuf>,
+    first: Arc<CredentialFile>,
+}
+
+impl Credential {
+    /// Reads a credential file.
+    ///
+    /// # Errors
+    /// If it cannot be read or is no credential file. The message names the file.
+    pub fn read(path: impl AsRef<Path>) -> io::Result<Credential> {
+        let first = Arc::new(CredentialFile::read(path.as_ref())?);
+        Ok(Credential { path: Arc::new(std::path::absolute(path)?), first })
+    }
+
+    /// Reads the file that the variable `HOLDFAST_CREDENTIAL` names; `None` if it is empty or not set.
+    ///
+    /// # Errors
+    /// As [`Credential::read`].
+    pub fn from_env() -> io::Result<Option<Credential>> {
+        std::env::var_os("HOLDFAST_CREDENTIAL")
+            .filter(|path| !path.is_empty())
+            .map(Credential::read)
+            .transpose()
+    }
+
+    /// Where the file is, absolute.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The content that the file had when it was first read.
+    #[must_use]
+    pub fn file(&self) -> &CredentialFile {
+        &self.first
+    }
+
+    /// Makes one connection. When it breaks, the channel ends, and the next one reads the file again.
+    pub(crate) async fn connect(&self, address: &str, target: &Endpoint) -> io::Result<Channel> {
+        // A pipe can be read only once, and a file may be missing while it is replaced.
+        let file = match self.path.is_file() {
+            true => CredentialFile::read(&self.path)?,
+            false => self.file().clone(),
+        };
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let mut once = Some(TokioIo::new(tls::connect(stream, tls::trusting(&file.ca)?).await?));
+        let connector = tower::service_fn(move |_| {
+            std::future::ready(once.take().ok_or_else(|| io::Error::other("the connection broke")))
+        });
+        let channel = target.connect_with_connector(connector).await.map_err(io::Error::other)?;
+        Ok(Channel::new(channel, Bearer(Some(file.token.bearer()))))
+    }
+}

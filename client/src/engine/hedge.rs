@@ -1,0 +1,299 @@
+//! When a call gets another copy beside those in flight.
+//!
+//! With the default `attempt_timeout`, the second copy follows the latency that the client has measured. A
+//! frozen leader then costs little more than the election, and far nodes and slow disks get few copies.
+//!
+//! Invariants:
+//! - No copy is sent later than `attempt_timeout` demands, and any other value than the default is kept exactly.
+//! - Only the second copy can be early.
+//! - An endpoint is marked as bad only after `attempt_timeout` of silence.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::endpoint::Endpoint;
+use crate::ground::ATTEMPT_TIMEOUT;
+
+/// Most copies of one call in flight together: enough to get around two nodes that hang.
+const ATTEMPTS_MAX: usize = 4;
+/// Shortest wait for an early copy. A follower holds the copy until there is a new leader, which takes longer.
+const EARLY_MIN: Duration = Duration::from_millis(350);
+/// How many times the peak latency a call may take before it gets an early copy.
+const MARGIN: u32 = 3;
+/// Each answer lowers the peak by one part in so many. A latency then causes a copy at most once in 35 calls.
+/// Time does not lower it, or an idle client would forget that its nodes are far.
+const DECAY: u32 = 32;
+
+/// Calls that take about equally long.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Class {
+    Read,
+    Write,
+}
+
+/// The latencies that a client has measured.
+#[derive(Debug, Default)]
+pub(crate) struct Latencies {
+    // A std lock: held for a few comparisons.
+    peaks: Mutex<Peaks>,
+}
+
+#[derive(Debug, Default)]
+struct Peaks {
+    read: Option<Duration>,
+    write: Option<Duration>,
+    /// The term of the last answer.
+    term: Option<u64>,
+}
+
+impl Latencies {
+    /// The longest recent latency of this class, or else of the other one.
+    fn peak(&self, class: Class) -> Option<Duration> {
+        let peaks = self.lock();
+        match class {
+            Class::Read => peaks.read.or(peaks.write),
+            Class::Write => peaks.write.or(peaks.read),
+        }
+    }
+
+    fn note(&self, class: Class, took: Duration, term: u64) {
+        let mut peaks = self.lock();
+        // The first answer of a term may have waited for the election.
+        if peaks.term.replace(term).is_some_and(|before| term > before) {
+            return;
+        }
+        let peak = match class {
+            Class::Read => &mut peaks.read,
+            Class::Write => &mut peaks.write,
+        };
+        let before = peak.unwrap_or_default();
+        *peak = Some(took.min(ATTEMPT_TIMEOUT).max(before - before / DECAY));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Peaks> {
+        // No code under this lock panics.
+        self.peaks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The copies of one call that are in flight, and when the next one is due.
+pub(crate) struct Hedge<'a> {
+    latencies: &'a Latencies,
+    /// `None` if the duration of the call depends on its size.
+    class: Option<Class>,
+    attempt_timeout: Duration,
+    /// How many copies may be in flight.
+    attempts: usize,
+    /// The longest wait for the next copy.
+    wait: Duration,
+    /// When that wait began.
+    since: Instant,
+    /// Where each copy went and when, the oldest first.
+    in_flight: Vec<(Arc<Endpoint>, Instant)>,
+}
+
+impl<'a> Hedge<'a> {
+    /// For a call that has so much time left.
+    pub(crate) fn new(
+        latencies: &'a Latencies,
+        class: Option<Class>,
+        attempt_timeout: Duration,
+        remaining: Duration,
+    ) -> Hedge<'a> {
+        let wait = attempt_timeout.min(remaining / 4);
+        let (since, in_flight) = (Instant::now(), Vec::new());
+        Hedge { latencies, class, attempt_timeout, attempts: 1, wait, since, in_flight }
+    }
+
+    /// Whether another copy may be sent now.
+    pub(crate) fn may_send_another(&self) -> bool {
+        self.in_flight.len() < self.attempts
+    }
+
+    pub(crate) fn sent_to(&mut self, endpoint: &Arc<Endpoint>, now: Instant) {
+        self.in_flight.push((endpoint.clone(), now));
+        self.since = now;
+    }
+
+    /// A copy is no longer in flight. `term` is that of its answer or refusal, if it got one.
+    pub(crate) fn land(&mut self, endpoint: &Arc<Endpoint>, term: Option<u64>, now: Instant) {
+        let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
+        let position = found.expect("only a copy that was sent lands");
+        let (_, sent) = self.in_flight.remove(position);
+        // A copy that overtakes an older one may have waited for an election.
+        if let (0, Some(class), Some(term)) = (position, self.class, term) {
+            let left = endpoint.connecting().map_or(sent, |connecting| connecting.end.max(sent));
+            self.latencies.note(class, now.saturating_duration_since(left), term);
+        }
+    }
+
+    /// When to call [`Hedge::wake`]; `None` if no further copy is to be sent beside those in flight.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        let (endpoint, sent) = self.in_flight.last().filter(|_| self.attempts < ATTEMPTS_MAX)?;
+        let latest = self.since + self.wait;
+        let may_be_early = self.attempts == 1 && self.attempt_timeout == ATTEMPT_TIMEOUT;
+        let Some(class) = self.class.filter(|_| may_be_early) else { return Some(latest) };
+        let connecting = endpoint.connecting().unwrap_or(*sent..*sent);
+        let latency = self.latencies.peak(class).unwrap_or(connecting.end - connecting.start);
+        Some(latest.min(connecting.end.max(*sent) + (latency * MARGIN).max(EARLY_MIN)))
+    }
+
+    /// Makes room for another copy, unless a connection or an answer to another call has put that off.
+    pub(crate) fn wake(&mut self, now: Instant) {
+        if self.due().is_none_or(|due| now < due) {
+            return;
+        }
+        if let Some((silent, sent)) = self.in_flight.last() {
+            silent.note_silence(*sent..now, self.attempt_timeout);
+        }
+        self.attempts += 1;
+        self.wait = self.wait * 3 / 2;
+        self.since = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! The waits for copies, on a clock that the test moves.
+
+    use super::*;
+    use crate::ground::ClientConfig;
+
+    const fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    fn endpoint() -> Arc<Endpoint> {
+        Arc::new(Endpoint::new("node:1".into(), false, &ClientConfig::default(), None))
+    }
+
+    /// A write with the default time-outs that has just been sent.
+    fn write<'a>(latencies: &'a Latencies, to: &Arc<Endpoint>, now: Instant) -> Hedge<'a> {
+        let mut hedge = Hedge::new(latencies, Some(Class::Write), ATTEMPT_TIMEOUT, ms(30_000));
+        hedge.sent_to(to, now);
+        hedge
+    }
+
+    /// Makes a write that is answered after `took`; returns its wait for the second copy.
+    fn answer(latencies: &Latencies, took: Duration, term: u64) -> Duration {
+        let (node, now) = (endpoint(), Instant::now());
+        let mut hedge = write(latencies, &node, now);
+        let wait = hedge.due().unwrap() - now;
+        if wait <= took {
+            hedge.wake(now + wait);
+            hedge.sent_to(&endpoint(), now + wait);
+        }
+        hedge.land(&node, Some(term), now + took);
+        wait
+    }
+
+    // N5
+    #[test]
+    fn second_attempt_waits_for_three_times_the_latency_within_limits() {
+        for (took, wait) in [(1, 350), (116, 350), (117, 351), (300, 900), (334, 1000)] {
+            let latencies = Latencies::default();
+            assert_eq!(answer(&latencies, ms(took), 1), EARLY_MIN);
+            assert_eq!(answer(&latencies, ms(took), 1), ms(wait));
+        }
+    }
+
+    // N10
+    #[test]
+    fn few_calls_are_hedged_however_slow_and_fast_ones_are_mixed() {
+        for (slow, every) in [400, 600, 900].into_iter().flat_map(|s| (1..80).map(move |n| (s, n)))
+        {
+            let latencies = Latencies::default();
+            let took = (0..400).map(|call| ms(if call % every == 0 { slow } else { 1 }));
+            let hedged = took.filter(|took| answer(&latencies, *took, 1) <= *took).count();
+            assert!(hedged <= 12, "{hedged} of 400, with {slow} ms for one in {every}");
+        }
+    }
+
+    #[test]
+    fn a_long_stall_is_forgotten() {
+        let latencies = Latencies::default();
+        answer(&latencies, ms(20_000), 1);
+        let slowed = (0..100).filter(|_| answer(&latencies, ms(1), 1) > EARLY_MIN).count();
+        assert_eq!(slowed, 68);
+    }
+
+    #[test]
+    fn waiting_for_an_election_is_no_latency() {
+        let (latencies, now) = (Latencies::default(), Instant::now());
+        let (frozen, follower) = (endpoint(), endpoint());
+        let mut hedge = write(&latencies, &frozen, now);
+        hedge.wake(now + EARLY_MIN);
+        hedge.sent_to(&follower, now + EARLY_MIN);
+        hedge.land(&follower, Some(1), now + ms(900));
+        assert_eq!(answer(&latencies, ms(1), 1), EARLY_MIN);
+        answer(&latencies, ms(500), 2);
+        assert_eq!(answer(&latencies, ms(1), 2), EARLY_MIN);
+    }
+
+    #[test]
+    fn reads_and_writes_are_measured_apart() {
+        let latencies = Latencies::default();
+        latencies.note(Class::Write, ms(200), 1);
+        assert_eq!(latencies.peak(Class::Read), Some(ms(200)));
+        latencies.note(Class::Read, ms(1), 1);
+        assert_eq!(latencies.peak(Class::Read), Some(ms(1)));
+        assert_eq!(latencies.peak(Class::Write), Some(ms(200)));
+    }
+
+    #[test]
+    fn connecting_stands_in_for_a_measurement_and_is_no_part_of_one() {
+        let (latencies, node, now) = (Latencies::default(), endpoint(), Instant::now());
+        let mut hedge = write(&latencies, &node, now);
+        assert_eq!(hedge.due(), Some(now + EARLY_MIN));
+        node.note_connecting(now..now + ms(200));
+        hedge.wake(now + EARLY_MIN);
+        assert!(!hedge.may_send_another());
+        assert_eq!(hedge.due(), Some(now + ms(800)));
+        hedge.land(&node, Some(1), now + ms(450));
+        assert_eq!(latencies.peak(Class::Write), Some(ms(250)));
+    }
+
+    #[test]
+    fn set_time_outs_and_large_calls_keep_their_waits() {
+        let (latencies, now, write) = (Latencies::default(), Instant::now(), Some(Class::Write));
+        for (class, attempt_timeout, remaining, wait) in [
+            (write, ms(100), ms(30_000), 100),
+            (write, ms(900), ms(30_000), 900),
+            (write, Duration::MAX, ms(30_000), 7500),
+            (write, ATTEMPT_TIMEOUT, ms(1000), 250),
+            (None, ATTEMPT_TIMEOUT, ms(30_000), 1000),
+        ] {
+            let mut hedge = Hedge::new(&latencies, class, attempt_timeout, remaining);
+            hedge.sent_to(&endpoint(), now);
+            assert_eq!(hedge.due(), Some(now + ms(wait)));
+        }
+    }
+
+    #[test]
+    fn only_the_second_attempt_is_early() {
+        let (latencies, now) = (Latencies::default(), Instant::now());
+        let mut hedge = write(&latencies, &endpoint(), now);
+        let mut attempts = Vec::new();
+        while let Some(due) = hedge.due() {
+            hedge.wake(due);
+            hedge.sent_to(&endpoint(), due);
+            attempts.push(due - now);
+        }
+        assert_eq!(attempts, [ms(350), ms(1850), ms(4100)]);
+    }
+
+    #[test]
+    fn a_node_is_avoided_after_a_second_of_silence_since_its_last_answer() {
+        let (latencies, node, now) = (Latencies::default(), endpoint(), Instant::now());
+        let is_avoided_after_call_at = |millis| {
+            write(&latencies, &node, now + ms(millis)).wake(now + ms(millis) + EARLY_MIN);
+            node.is_avoided()
+        };
+        // Calls that wait together count once.
+        assert_eq!([0, 0, 10, 5000].map(is_avoided_after_call_at), [false; 4]);
+        node.mark_good();
+        assert_eq!([6000, 7000, 8000].map(is_avoided_after_call_at), [false, false, true]);
+    }
+}

@@ -1,0 +1,288 @@
+//! The endpoints of one cluster, and which of them to ask next.
+//!
+//! Invariants:
+//! - A hint of an older term never replaces one of a newer term.
+//! - Answers from any cluster but the client's (`cluster_id`) are discarded, because sessions, ids and
+//!   revisions are valid in one cluster only.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+
+use super::answer::Answer;
+use super::cluster_id::ClusterId;
+use super::cluster_id::check::EndpointCheck;
+use super::cluster_id::numbers::Numbered;
+use super::cluster_id::tracker::{Heard, Tracker, other_cluster};
+use super::credential::Credential;
+use super::endpoint::Endpoint;
+use super::hedge::Latencies;
+use crate::ground::{ClientConfig, Error, Header};
+
+/// Most endpoints that are remembered. A cluster has a handful of nodes; more means that nodes come
+/// and go, and the learned ones that no longer answer are replaced.
+const ENDPOINTS_MAX: usize = 64;
+
+#[derive(Debug)]
+pub(crate) struct Pool {
+    config: Arc<ClientConfig>,
+    // A std lock: held for a walk over a few endpoints, never across an await.
+    known: Mutex<Known>,
+    check: EndpointCheck,
+    latencies: Latencies,
+}
+
+#[derive(Debug)]
+struct Known {
+    credential: Option<Credential>,
+    endpoints: Vec<Arc<Endpoint>>,
+    /// Where the leader of `leader_term` is reached.
+    leader: Option<Arc<str>>,
+    leader_term: u64,
+    /// Who carried out a call last.
+    last_good: Option<Arc<str>>,
+    tracker: Tracker,
+}
+
+impl Pool {
+    pub(crate) fn new(config: Arc<ClientConfig>, credential: Option<Credential>) -> Pool {
+        let mut known = Known {
+            credential,
+            endpoints: Vec::new(),
+            leader: None,
+            leader_term: 0,
+            last_good: None,
+            tracker: Tracker::default(),
+        };
+        for address in &config.endpoints {
+            known.add(address, false, &config);
+        }
+        Pool {
+            config,
+            known: Mutex::new(known),
+            check: EndpointCheck::default(),
+            latencies: Latencies::default(),
+        }
+    }
+
+    /// The same endpoints without their connections, for calls to this cluster.
+    pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Pool {
+        let pool = Pool::new(self.config.clone(), self.credential());
+        let mut known = pool.lock();
+        known.tracker = Tracker::at(cluster);
+        for endpoint in self.in_order() {
+            let address = known.add(endpoint.address(), true, &self.config);
+            known.last_good.get_or_insert(address);
+        }
+        drop(known);
+        pool
+    }
+
+    pub(crate) fn config(&self) -> &Arc<ClientConfig> {
+        &self.config
+    }
+
+    pub(crate) fn latencies(&self) -> &Latencies {
+        &self.latencies
+    }
+
+    pub(crate) fn credential(&self) -> Option<Credential> {
+        self.lock().credential.clone()
+    }
+
+    /// All endpoints, the one to ask first in front: the leader, then who last carried out a call, then the
+    /// others as configured; those that failed lately behind all others.
+    pub(crate) fn in_order(&self) -> Vec<Arc<Endpoint>> {
+        let known = self.lock();
+        let mut endpoints = known.endpoints.clone();
+        let is = |name: &Option<Arc<str>>, endpoint: &Endpoint| {
+            name.as_ref().is_some_and(|name| name == endpoint.address())
+        };
+        endpoints.sort_by_cached_key(|endpoint| {
+            (endpoint.is_avoided(), !is(&known.leader, endpoint), !is(&known.last_good, endpoint))
+        });
+        endpoints
+    }
+
+    /// What is wrong with each endpoint, if there is no way to use any of them.
+    pub(crate) fn faults(&self) -> Option<Vec<(Arc<str>, String)>> {
+        let known = self.lock();
+        let fault = |endpoint: &Arc<Endpoint>| {
+            endpoint.fault().map(|fault| (endpoint.address().clone(), fault.to_owned()))
+        };
+        known.endpoints.iter().map(fault).collect()
+    }
+
+    /// The endpoint of this address, known or not.
+    pub(crate) fn at(&self, address: &str) -> Arc<Endpoint> {
+        let present = self.lock().endpoints.iter().find(|e| &**e.address() == address).cloned();
+        present.unwrap_or_else(|| {
+            Arc::new(Endpoint::new(address.into(), true, &self.config, self.credential()))
+        })
+    }
+
+    /// Addresses of all endpoints, as configured and learned.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.lock().endpoints.iter().map(|endpoint| endpoint.address().to_string()).collect()
+    }
+
+    /// The configured endpoints.
+    pub(crate) fn configured(&self) -> Vec<Arc<Endpoint>> {
+        let known = self.lock();
+        known.endpoints.iter().filter(|endpoint| !endpoint.is_learned()).cloned().collect()
+    }
+
+    /// The cluster that the client talks to; none until a node has answered.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.lock().tracker.present().cloned()
+    }
+
+    /// The same, and an address at which it has answered.
+    pub(crate) fn cluster_and_address(&self) -> Option<(ClusterId, Arc<str>)> {
+        let known = self.lock();
+        let cluster = known.tracker.present()?;
+        let is_there = |endpoint: &&Arc<Endpoint>| endpoint.cluster().as_ref() == Some(cluster);
+        let endpoint = known.endpoints.iter().find(is_there)?;
+        Some((cluster.clone(), endpoint.address().clone()))
+    }
+
+    /// The next answer decides anew which cluster is the client's.
+    pub(crate) fn forget_cluster(&self) {
+        self.lock().tracker.forget();
+    }
+
+    /// Whether it is certain that the configured endpoints belong to one cluster.
+    pub(crate) fn is_of_one_cluster(&self) -> bool {
+        self.check.is_certain()
+    }
+
+    /// Makes sure that the configured endpoints belong to one cluster, once a first answer has come, which took
+    /// so long. Sends nothing once that is certain.
+    ///
+    /// # Errors
+    /// Refused as `TWO_CLUSTERS`.
+    pub(crate) async fn check_one_cluster(&self, first_took: Duration) -> Result<(), Error> {
+        if self.is_of_one_cluster() {
+            return Ok(());
+        }
+        self.check.run(self, first_took).await
+    }
+
+    /// The error of a call for this cluster alone, if the client does not talk to it (any more).
+    pub(crate) fn other_cluster(&self, cluster: Option<&ClusterId>) -> Option<Error> {
+        let meant = cluster?;
+        let known = self.lock();
+        let present = known.tracker.present().filter(|present| *present != meant)?;
+        Some(other_cluster(meant, present))
+    }
+
+    /// The only cluster that a request may go to, because of the numbers in it; none if it has none.
+    ///
+    /// # Errors
+    /// Refused as `OTHER_CLUSTER` if the numbers are of a cluster that was replaced.
+    pub(crate) fn cluster_of(&self, request: &impl Numbered) -> Result<Option<ClusterId>, Error> {
+        self.lock().tracker.of(request)
+    }
+
+    /// The cluster that a watch is to go to, which has watched this one before, if any.
+    ///
+    /// # Errors
+    /// Refused as `COMPACTED` if what it is to go on behind is of a cluster that was replaced, and as
+    /// `OTHER_CLUSTER` if its filters are.
+    pub(crate) fn cluster_of_watch(
+        &self,
+        watched: Option<&ClusterId>,
+        request: &proto::WatchRequest,
+    ) -> Result<Option<ClusterId>, Error> {
+        self.lock().tracker.of_watch(watched, request)
+    }
+
+    /// Remembers the numbers in an answer, where that is needed to tell them from those of another cluster.
+    pub(crate) fn learn(&self, header: &Header, answer: &impl Numbered) {
+        self.lock().tracker.learn(header, answer);
+    }
+
+    /// Takes in what a node said of a call that it did not carry out; returns what that is worth.
+    pub(crate) fn hear(&self, from: &Endpoint, answer: Answer) -> Answer {
+        match answer.header().map(|header| self.observe(from, header, false)) {
+            Some(Err(message)) => answer.in_foreign_cluster(message),
+            Some(Ok(())) | None => answer,
+        }
+    }
+
+    /// Takes in what a node says about the cluster, and whether it carried the call out. An error
+    /// if it is a node of another cluster.
+    pub(crate) fn observe(
+        &self,
+        from: &Endpoint,
+        header: &Header,
+        has_answered: bool,
+    ) -> Result<(), String> {
+        let mut known = self.lock();
+        if !header.cluster_id.is_empty() {
+            known.hear(from, &header.cluster_id)?;
+        }
+        if has_answered {
+            known.last_good = Some(from.address().clone());
+        }
+        let is_news = header.term >= known.leader_term;
+        if is_news && !header.leader_endpoint.is_empty() {
+            let leader = known.add(&header.leader_endpoint, true, &self.config);
+            known.leader = Some(leader);
+            known.leader_term = header.term;
+        }
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        // No code under this lock panics half-way through a change.
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Known {
+    /// Takes in which cluster has answered; an error if it is not the client's.
+    fn hear(&mut self, from: &Endpoint, cluster: &str) -> Result<(), String> {
+        match self.tracker.hear(cluster, from, &self.endpoints) {
+            Heard::Ours => {}
+            Heard::ChangedOver => {
+                (self.leader, self.leader_term, self.last_good) = (None, 0, None);
+                for endpoint in &self.endpoints {
+                    if let Some(present) = self.tracker.present()
+                        && endpoint.cluster().as_ref() == Some(present)
+                    {
+                        endpoint.note_cluster(present, true);
+                        endpoint.mark_good();
+                    }
+                }
+            }
+            Heard::Foreign(text) => {
+                from.mark_bad();
+                return Err(text);
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, address: &str, is_learned: bool, config: &ClientConfig) -> Arc<str> {
+        let present = self.endpoints.iter().find(|known| &**known.address() == address);
+        if let Some(present) = present {
+            return present.address().clone();
+        }
+        if self.endpoints.len() >= ENDPOINTS_MAX {
+            let stale = self.endpoints.iter().position(|old| old.is_learned() && old.is_avoided());
+            // Without a stale one the oldest learned one goes; the configured ones always stay.
+            let stale = stale.or_else(|| self.endpoints.iter().position(|old| old.is_learned()));
+            match stale {
+                Some(stale) => drop(self.endpoints.remove(stale)),
+                None if is_learned => return Arc::from(address),
+                None => {}
+            }
+        }
+        let address: Arc<str> = Arc::from(address);
+        let endpoint = Endpoint::new(address.clone(), is_learned, config, self.credential.clone());
+        self.endpoints.push(Arc::new(endpoint));
+        address
+    }
+}

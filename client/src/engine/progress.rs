@@ -1,0 +1,306 @@
+//! What the attempts of one call have shown so far, and when that settles its result.
+//!
+//! `call` lists the invariants.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::time::Instant;
+
+use super::answer::{Answer, Reach, Refusal, SILENCE};
+use super::cluster_id::ClusterId;
+use super::endpoint::Endpoint;
+use super::pool::Pool;
+use super::rpc::Headed;
+use crate::ground::{Attempt, Cause, Error, Header};
+
+/// What is said of a node whose answer is not enough.
+const STRAY: &str = "answered, but another copy of the write may still be in flight";
+
+/// What a lost copy means for a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Nothing: repeating it does no harm, and nobody asks whether it was carried out.
+    Read,
+    /// It may have been applied; further copies under the same seq get its outcome.
+    Write,
+    /// It may have been carried out; repeating it does no harm, but its refusal then says nothing.
+    /// Never more than one copy in the air.
+    Admin,
+}
+
+/// One copy that has landed.
+pub(super) struct Flight<R> {
+    pub(super) endpoint: Arc<Endpoint>,
+    /// Whether it was handed to a connection.
+    pub(super) was_sent: bool,
+    pub(super) was_resent: bool,
+    pub(super) result: Result<R, Answer>,
+}
+
+impl<R: Headed> Flight<R> {
+    /// The term of the node that carried it out or refused it.
+    pub(super) fn term(&self) -> Option<u64> {
+        match &self.result {
+            Ok(response) => response.header().map(|header| header.term),
+            Err(Answer::Refused(refusal)) => refusal.header.as_ref().map(|header| header.term),
+            Err(Answer::NotSent { .. } | Answer::Elsewhere { .. } | Answer::Unknown { .. }) => None,
+        }
+    }
+}
+
+/// What is known about a call that has no answer yet.
+pub(super) struct Progress<'a, R> {
+    pool: &'a Pool,
+    kind: Kind,
+    /// The only cluster that it may go to.
+    cluster: Option<&'a ClusterId>,
+    name: &'static str,
+    started: Instant,
+    /// Copies handed to a connection.
+    sent: &'a AtomicU32,
+    /// Those of them that certainly changed nothing.
+    definite: u32,
+    /// Those of them of which nobody knows what became.
+    lost: u32,
+    /// An answer; that to the unmarked copy is not final while marked ones may be on their way.
+    answered: Option<R>,
+    is_final: bool,
+    /// The last refusal, and whether the refused copy was marked as resent.
+    refused: Option<(Refusal, bool)>,
+    attempts: BTreeMap<Arc<str>, Attempt>,
+    header: Option<Box<Header>>,
+}
+
+impl<'a, R: Headed> Progress<'a, R> {
+    /// Attempts that `sent` already counts are those of an earlier run, and count as lost.
+    pub(super) fn new(
+        pool: &'a Pool,
+        kind: Kind,
+        cluster: Option<&'a ClusterId>,
+        name: &'static str,
+        sent: &'a AtomicU32,
+    ) -> Progress<'a, R> {
+        Progress {
+            pool,
+            kind,
+            cluster,
+            name,
+            started: Instant::now(),
+            sent,
+            definite: 0,
+            lost: sent.load(Ordering::Relaxed),
+            answered: None,
+            is_final: false,
+            refused: None,
+            attempts: BTreeMap::new(),
+            header: None,
+        }
+    }
+
+    /// Copies that may have been applied: lost, or still in the air.
+    fn undecided(&self) -> u32 {
+        self.sent.load(Ordering::Relaxed) - self.definite
+    }
+
+    pub(super) fn has_reached_a_node(&self) -> bool {
+        self.answered.is_some() || self.attempts.values().any(|attempt| attempt.reason.is_some())
+    }
+
+    /// Whether every endpoint has shown that the credential is not for it, so that waiting cannot help.
+    pub(super) fn trusts_nobody(&self) -> bool {
+        let is_untrusted = |address: &Arc<str>| self.pool.at(address).is_untrusted();
+        self.undecided() == 0 && !self.attempts.is_empty() && self.attempts.keys().all(is_untrusted)
+    }
+
+    /// Whether it is a write or a change of which no copy was lost.
+    pub(super) fn may_end_not_applied(&self) -> bool {
+        self.kind != Kind::Read && self.lost == 0
+    }
+
+    /// After a refusal the copies in the air come first.
+    pub(super) fn may_send(&self) -> bool {
+        self.refused.is_none() || self.undecided() == self.lost
+    }
+
+    /// Takes in what became of one copy.
+    pub(super) fn take_in(&mut self, flight: Flight<R>) {
+        let Flight { endpoint, was_sent, was_resent, result } = flight;
+        let answer = match result {
+            Ok(response) => match self.observe(&endpoint, &response) {
+                Ok(()) => {
+                    endpoint.mark_good();
+                    self.is_final = self.kind != Kind::Write || was_resent;
+                    // It counts as lost from here: only its answer is left, and that is kept.
+                    self.lost += 1;
+                    self.note(endpoint.address(), None, STRAY.to_owned());
+                    self.answered = Some(response);
+                    return;
+                }
+                Err(message) => {
+                    let reason = Some("FOREIGN_CLUSTER".to_owned());
+                    Answer::Unknown { reason, message, header: None }
+                }
+            },
+            Err(answer) => {
+                let answer = self.pool.hear(&endpoint, answer);
+                match self.pool.other_cluster(self.cluster) {
+                    Some(error) => answer.in_foreign_cluster(error.to_string()),
+                    None => answer,
+                }
+            }
+        };
+        self.take_answer(&endpoint, was_sent, was_resent, answer);
+    }
+
+    /// Takes in who has carried a copy out; an error if it was not meant for that cluster.
+    fn observe(&self, endpoint: &Endpoint, response: &R) -> Result<(), String> {
+        let header = response.header().map(Header::from).unwrap_or_default();
+        self.pool.observe(endpoint, &header, true)?;
+        if let Some(error) = self.pool.other_cluster(self.cluster) {
+            // A node of an older release does not look at whom a call is for.
+            return Err(error.to_string());
+        }
+        self.pool.learn(&header, response);
+        Ok(())
+    }
+
+    /// Takes in the answer to a copy that was not carried out, as far as one knows.
+    pub(super) fn take_answer(
+        &mut self,
+        endpoint: &Endpoint,
+        was_sent: bool,
+        was_resent: bool,
+        answer: Answer,
+    ) {
+        let (reason, message, header) = match answer {
+            Answer::NotSent { message } => {
+                self.definite += u32::from(was_sent);
+                endpoint.mark_bad();
+                (None, message, None)
+            }
+            Answer::Elsewhere { reason, message, header } => {
+                self.definite += 1;
+                (Some(reason), message, header)
+            }
+            Answer::Unknown { reason, message, header } => {
+                self.lost += 1;
+                endpoint.mark_bad();
+                (reason, message, header)
+            }
+            Answer::Refused(refusal) => {
+                self.definite += 1;
+                endpoint.mark_good();
+                let noted = (Some(refusal.reason.clone()), refusal.message.clone());
+                let header = refusal.header.clone();
+                self.refused = Some((refusal, was_resent));
+                (noted.0, noted.1, header)
+            }
+        };
+        self.header = header.or(self.header.take());
+        self.note(endpoint.address(), reason, message);
+    }
+
+    /// The call's result, if what is known by now settles it.
+    pub(super) fn verdict(&mut self) -> Option<Result<R, Error>> {
+        let other_cluster = self.pool.other_cluster(self.cluster);
+        // Nor can a copy do anything any more once the session is gone, or its whole cluster.
+        let is_forgotten = other_cluster.is_some()
+            || self.refused.as_ref().is_some_and(|(r, _)| r.reach == Reach::Forgotten);
+        if self.answered.is_some() && (self.is_final || self.undecided() == 1 || is_forgotten) {
+            return self.answered.take().map(Ok);
+        }
+        match other_cluster {
+            Some(error) if self.kind == Kind::Read || self.undecided() == 0 => Some(Err(error)),
+            Some(_) if self.undecided() == self.lost => Some(Err(self.unknown())),
+            Some(_) => None,
+            None => self.refusal_stands().map(Err),
+        }
+    }
+
+    /// Whether the last refusal settles the call.
+    fn refusal_stands(&mut self) -> Option<Error> {
+        let (refusal, was_resent) = self.refused.as_ref()?;
+        let reach = refusal.reach;
+        let holds_for_all = match (reach, self.kind) {
+            (_, Kind::Read) | (Reach::Request, Kind::Write | Kind::Admin) => true,
+            (Reach::Outcome, Kind::Write) => *was_resent,
+            (Reach::Outcome, Kind::Admin) => false,
+            (Reach::Forgotten | Reach::Copy, Kind::Write | Kind::Admin) => false,
+        };
+        if holds_for_all || self.undecided() == 0 {
+            return self.refused.take().map(|(refusal, _)| refusal.into_error());
+        }
+        let is_in_flight = self.undecided() > self.lost;
+        let is_hopeless = reach == Reach::Forgotten || self.kind == Kind::Admin;
+        if is_hopeless && !is_in_flight { Some(self.unknown()) } else { None }
+    }
+
+    /// Says of the endpoints that none of them can be used at all.
+    pub(super) fn note_faults(&mut self, faults: Vec<(Arc<str>, String)>) {
+        for (address, message) in faults {
+            self.note(&address, None, message);
+        }
+    }
+
+    /// Says of the endpoints with a copy in the air that they have not answered it.
+    pub(super) fn note_silent(&mut self, in_flight: &BTreeSet<Arc<str>>) {
+        for address in in_flight {
+            self.note(address, None, SILENCE.to_owned());
+        }
+    }
+
+    /// Says what became of the last copy at an endpoint. Silence does not hide what became of one before.
+    fn note(&mut self, address: &Arc<str>, mut reason: Option<String>, mut message: String) {
+        if message == SILENCE
+            && let Some(before) = self.attempts.remove(address)
+        {
+            reason = before.reason;
+            message = match before.message.starts_with(SILENCE) {
+                true => before.message,
+                false => format!("{SILENCE}; before that: {}", before.message),
+            };
+        }
+        let attempt = Attempt { endpoint: address.to_string(), reason, message };
+        self.attempts.insert(address.clone(), attempt);
+    }
+
+    /// The result of a call whose deadline has passed.
+    pub(super) fn give_up(&mut self) -> Error {
+        if self.trusts_nobody()
+            && let Some(Attempt { endpoint, message, .. }) = self.attempts.values().next()
+        {
+            return Error::Refused {
+                reason: "UNTRUSTED".to_owned(),
+                code: tonic::Code::Unauthenticated,
+                message: format!("the credential is not for {endpoint}: {message}"),
+                fields: BTreeMap::new(),
+                header: None,
+            };
+        }
+        if self.kind == Kind::Read {
+            let cause = self.cause("got no answer");
+            return Error::Unavailable { cause, header: self.header.take() };
+        }
+        if self.undecided() > 0 {
+            return self.unknown();
+        }
+        let cause = self.cause("was not carried out");
+        Error::NotApplied { cause, header: self.header.take() }
+    }
+
+    fn unknown(&mut self) -> Error {
+        let cause = self.cause("was sent and may have been carried out, but got no answer");
+        Error::OutcomeUnknown { cause, header: self.header.take() }
+    }
+
+    fn cause(&mut self, what: &str) -> Cause {
+        let seconds = self.started.elapsed().as_secs_f64();
+        let mut summary = format!("{} {what} within {seconds:.1} s", self.name);
+        if self.attempts.is_empty() {
+            summary.push_str("; there are no endpoints to try");
+        }
+        Cause { summary, attempts: std::mem::take(&mut self.attempts).into_values().collect() }
+    }
+}

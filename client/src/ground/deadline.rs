@@ -1,0 +1,67 @@
+//! When a call must be over.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::boottime::BootTime;
+use super::config::CALL_TIMEOUT_MAX;
+
+/// Longest sleep before the clock that runs through suspend is looked at again.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The end of a call, on tokio's clock (for its timers) and on CLOCK_BOOTTIME (so that a call that
+/// slept through a suspend sends nothing afterwards).
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Deadline {
+    timer: Instant,
+    boot: BootTime,
+    /// When to give up if no node has answered and none can be reached.
+    reach_by: Option<Instant>,
+}
+
+impl Deadline {
+    pub(crate) fn after(timeout: Duration) -> Deadline {
+        let timeout = timeout.min(CALL_TIMEOUT_MAX);
+        let (timer, boot) = (Instant::now() + timeout, BootTime::now() + timeout);
+        Deadline { timer, boot, reach_by: None }
+    }
+
+    /// This deadline, for a call that gives up after `timeout` if no node can be reached.
+    pub(crate) fn reaching_within(self, timeout: Duration) -> Deadline {
+        Deadline { reach_by: Some(Instant::now() + timeout.min(CALL_TIMEOUT_MAX)), ..self }
+    }
+
+    /// How long a call that has reached no node may still try.
+    pub(crate) fn remaining_to_reach(self) -> Duration {
+        let reach_by = self.reach_by.unwrap_or(self.timer);
+        reach_by.saturating_duration_since(Instant::now())
+    }
+
+    /// The earlier of this deadline and `timeout` from now.
+    pub(crate) fn at_most(self, timeout: Duration) -> Deadline {
+        let other = Deadline::after(timeout);
+        Deadline { timer: self.timer.min(other.timer), boot: self.boot.min(other.boot), ..self }
+    }
+
+    /// What is left, zero once the deadline has passed on either clock.
+    pub(crate) fn remaining(self) -> Duration {
+        let timer = self.timer.saturating_duration_since(Instant::now());
+        timer.min(self.boot.since(BootTime::now()))
+    }
+
+    pub(crate) fn has_passed(self) -> bool {
+        self.remaining().is_zero()
+    }
+
+    /// Waits until the deadline has passed on either clock.
+    pub(crate) async fn reached(self) {
+        loop {
+            let remaining = self.remaining();
+            if remaining.is_zero() {
+                return;
+            }
+            tokio::time::sleep(remaining.min(TICK)).await;
+        }
+    }
+}

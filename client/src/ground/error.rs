@@ -1,0 +1,276 @@
+//! Errors of calls, in the outcomes that a caller must tell apart.
+//!
+//! A call was *applied* (it returned `Ok`), *definitely not applied*, or its *outcome is unknown*.
+//! [`Error::applied`] tells the last two apart.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use holdfast_proto::v1 as proto;
+use tonic::Code;
+
+/// Why a call failed. If a node was involved, the variant carries the header of its answer.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Error {
+    /// The cluster refused the call: it was definitely not applied, and the same call will be refused
+    /// again.
+    #[error("{message}")]
+    Refused {
+        /// Stable name of the reason, such as `UNKNOWN_OBJECT`.
+        reason: String,
+        /// The class of the reason.
+        code: Code,
+        /// A message for people: what was refused, and what to do.
+        message: String,
+        /// The details of the message by name: values, limits, the current holder.
+        fields: BTreeMap<String, String>,
+        /// The node that refused it.
+        header: Option<Box<Header>>,
+    },
+    /// The write was definitely not applied, although no node refused it: it reached no node, or every node
+    /// that received it answered that it did not carry it out. Safe to repeat.
+    #[error("not applied: {cause}")]
+    NotApplied {
+        /// What happened at each endpoint.
+        cause: Cause,
+        /// The last node that answered.
+        header: Option<Box<Header>>,
+    },
+    /// The write was sent and may have been applied, or may still be applied. Repeating it is a new write,
+    /// which is safe only if the operation is idempotent.
+    #[error("outcome unknown: {cause}")]
+    OutcomeUnknown {
+        /// What happened at each endpoint.
+        cause: Cause,
+        /// The last node that answered.
+        header: Option<Box<Header>>,
+    },
+    /// No node answered the read in time.
+    #[error("unavailable: {cause}")]
+    Unavailable {
+        /// What happened at each endpoint.
+        cause: Cause,
+        /// The last node that answered.
+        header: Option<Box<Header>>,
+    },
+    /// The session of the write had expired; the write was definitely not applied. The library never moves
+    /// a write to another session; the next write opens a new one.
+    #[error("session {session} has expired; the write was not applied; send it again")]
+    SessionExpired {
+        /// The expired session.
+        session: u64,
+        /// The node that refused it.
+        header: Option<Box<Header>>,
+    },
+    /// The [`LeaseHolder`](crate::LeaseHolder) no longer holds its lease, so it stopped.
+    #[error("lease {lease} is lost; open a new one")]
+    LeaseLost {
+        /// The lost lease.
+        lease: u64,
+        /// Whether the call may have been applied before the loss was noticed.
+        applied: Applied,
+    },
+}
+
+/// Whether a call that returned an error may have changed something.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Applied {
+    /// It definitely did not change anything, and never will.
+    No,
+    /// It may have changed something, or may still do so.
+    Unknown,
+}
+
+impl Error {
+    /// Whether the call may have changed something. Failed reads change nothing.
+    #[must_use]
+    pub fn applied(&self) -> Applied {
+        match self {
+            Error::Refused { .. }
+            | Error::NotApplied { .. }
+            | Error::Unavailable { .. }
+            | Error::SessionExpired { .. } => Applied::No,
+            Error::OutcomeUnknown { .. } => Applied::Unknown,
+            Error::LeaseLost { applied, .. } => *applied,
+        }
+    }
+
+    /// The stable reason of a refusal, such as `STALE_FENCE`; `None` for other errors.
+    #[must_use]
+    pub fn reason(&self) -> Option<&str> {
+        match self {
+            Error::Refused { reason, .. } => Some(reason),
+            Error::SessionExpired { .. } => Some("SESSION_EXPIRED"),
+            Error::LeaseLost { .. } => Some("LEASE_LOST"),
+            Error::NotApplied { .. } | Error::OutcomeUnknown { .. } | Error::Unavailable { .. } => {
+                None
+            }
+        }
+    }
+
+    /// What happened at each endpoint, for errors about reaching the cluster.
+    #[must_use]
+    pub fn cause(&self) -> Option<&Cause> {
+        match self {
+            Error::NotApplied { cause, .. }
+            | Error::OutcomeUnknown { cause, .. }
+            | Error::Unavailable { cause, .. } => Some(cause),
+            Error::Refused { .. } | Error::SessionExpired { .. } | Error::LeaseLost { .. } => None,
+        }
+    }
+
+    /// The header of the last answer about this call.
+    #[must_use]
+    pub fn header(&self) -> Option<&Header> {
+        match self {
+            Error::Refused { header, .. }
+            | Error::NotApplied { header, .. }
+            | Error::OutcomeUnknown { header, .. }
+            | Error::Unavailable { header, .. }
+            | Error::SessionExpired { header, .. } => header.as_deref(),
+            Error::LeaseLost { .. } => None,
+        }
+    }
+
+    /// The error of a write that failed with `self` in a call that had to come before it.
+    pub(crate) fn before_sending(self) -> Error {
+        if let Error::Unavailable { cause, header } = self {
+            return Error::NotApplied { cause, header };
+        }
+        self
+    }
+
+    pub(crate) fn into_header(self) -> Option<Box<Header>> {
+        match self {
+            Error::Refused { header, .. }
+            | Error::NotApplied { header, .. }
+            | Error::OutcomeUnknown { header, .. }
+            | Error::Unavailable { header, .. }
+            | Error::SessionExpired { header, .. } => header,
+            Error::LeaseLost { .. } => None,
+        }
+    }
+
+    /// Whether the cluster said that it does not know the session (any more).
+    pub(crate) fn is_session_gone(&self) -> bool {
+        matches!(self.reason(), Some("SESSION_EXPIRED" | "UNKNOWN_SESSION"))
+    }
+
+    /// Whether the call belongs to a cluster that the client does not talk to (any more).
+    pub(crate) fn is_of_other_cluster(&self) -> bool {
+        self.reason() == Some("OTHER_CLUSTER")
+    }
+
+    /// Whether a node said that it does not know the session any more, of a write that may have been applied
+    /// before.
+    pub(crate) fn tells_of_lost_session(&self) -> bool {
+        let attempts = self.cause().map_or(&[][..], |cause| &cause.attempts);
+        attempts.iter().any(|attempt| attempt.reason.as_deref().is_some_and(is_lost_session))
+    }
+
+    /// A node answered a write without saying what came of it: a fault of the node.
+    pub(crate) fn malformed(name: &str, header: Option<&proto::ResponseHeader>) -> Error {
+        let summary = format!("the answer to {name} contains no outcome");
+        let header = header.map(|header| Box::new(Header::from(header)));
+        Error::OutcomeUnknown { cause: Cause { summary, attempts: Vec::new() }, header }
+    }
+
+    /// Whether any node answered, even if only that it could not carry out the call. This tells a cluster
+    /// that cannot commit (true) from an unreachable one (false).
+    #[must_use]
+    pub fn has_answer(&self) -> bool {
+        match self {
+            Error::NotApplied { cause, .. }
+            | Error::OutcomeUnknown { cause, .. }
+            | Error::Unavailable { cause, .. } => {
+                cause.attempts.iter().any(|attempt| attempt.reason.is_some())
+            }
+            Error::Refused { .. } | Error::SessionExpired { .. } | Error::LeaseLost { .. } => true,
+        }
+    }
+}
+
+/// Why a call got no result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cause {
+    /// The call, and how far it got.
+    pub summary: String,
+    /// The last event at each endpoint that was tried, by address.
+    pub attempts: Vec<Attempt>,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary)?;
+        for (i, attempt) in self.attempts.iter().enumerate() {
+            let separator = if i == 0 { " (" } else { "; " };
+            write!(f, "{separator}{}: {}", attempt.endpoint, attempt.message)?;
+        }
+        if self.attempts.is_empty() { Ok(()) } else { f.write_str(")") }
+    }
+}
+
+/// What happened to the last copy of a call at one endpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attempt {
+    /// The address of the endpoint, as `host:port`.
+    pub endpoint: String,
+    /// The reason given by the node, such as `NO_LEADER`; `None` if it did not answer.
+    pub reason: Option<String>,
+    /// A message for people.
+    pub message: String,
+}
+
+/// The header of every response: the node that answered, and its view of the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Header {
+    /// The cluster, a UUID in text form; empty if the node did not say.
+    pub cluster_id: String,
+    /// The node that answered.
+    pub node_id: u64,
+    /// The revision of the state that the answer describes.
+    pub revision: u64,
+    /// The Raft term that the node is in.
+    pub term: u64,
+    /// The leader known to the node; 0 if there is none.
+    pub leader_id: u64,
+    /// The client endpoint of that leader; empty if there is none.
+    pub leader_endpoint: String,
+}
+
+impl From<&proto::ResponseHeader> for Header {
+    fn from(header: &proto::ResponseHeader) -> Header {
+        Header {
+            cluster_id: header.cluster_id.clone(),
+            node_id: header.node_id,
+            revision: header.revision,
+            term: header.term,
+            leader_id: header.leader_id,
+            leader_endpoint: header.leader_endpoint.clone(),
+        }
+    }
+}
+
+pub(crate) fn is_lost_session(reason: &str) -> bool {
+    matches!(reason, "SESSION_EXPIRED" | "UNKNOWN_SESSION" | "STALE_SEQ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cause_lists_endpoints() {
+        let attempt = |endpoint: &str, message: &str| Attempt {
+            endpoint: endpoint.to_owned(),
+            reason: None,
+            message: message.to_owned(),
+        };
+        let summary = "state.get_state got no answer within 1.0 s".to_owned();
+        let mut cause = Cause { summary, attempts: Vec::new() };
+        assert_eq!(cause.to_string(), "state.get_state got no answer within 1.0 s");
+        cause.attempts = vec![attempt("a:1", "no route"), attempt("b:2", "no answer")];
+        let text = "state.get_state got no answer within 1.0 s (a:1: no route; b:2: no answer)";
+        assert_eq!(cause.to_string(), text);
+    }
+}

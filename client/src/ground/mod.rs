@@ -1,0 +1,15 @@
+//! What every other room uses: errors, settings, clocks and deadlines.
+
+mod boottime;
+mod config;
+mod deadline;
+mod error;
+mod grouped;
+
+pub use boottime::BootTime;
+pub use config::ClientConfig;
+pub(crate) use config::{ATTEMPT_TIMEOUT, CALL_TIMEOUT_MAX};
+pub(crate) use deadline::Deadline;
+pub(crate) use error::is_lost_session;
+pub use error::{Applied, Attempt, Cause, Error, Header};
+pub(crate) use grouped::grouped;

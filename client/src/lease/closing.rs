@@ -1,0 +1,86 @@
+//! Closing a lease in the background, also if the program ends before that is done.
+//!
+//! The model: a task closes the lease, and [`Client::close`](crate::Client::close) waits for it. A runtime that
+//! shuts down drops its tasks and its connections. The task then closes the lease as it is dropped, on a thread
+//! and a connection of its own.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::expiry::Loss;
+use super::holder::LeaseHolder;
+use crate::ground::{BootTime, Error};
+
+/// How long all leases of a client together may delay the end of its runtime: enough for an election.
+const EXIT_MAX: Duration = Duration::from_secs(2);
+
+/// A lease that its holder has ended, and that the cluster has yet to end.
+struct Closing {
+    holder: LeaseHolder,
+    /// When the task began to run. Time that it has spent on a silent cluster counts towards [`EXIT_MAX`].
+    began: Option<BootTime>,
+    is_done: bool,
+    _awaited: watch::Receiver<()>,
+}
+
+impl LeaseHolder {
+    /// As [`LeaseHolder::close`], in a task; see [`Closing`].
+    pub(super) fn close_on(self, runtime: &Handle) -> Result<JoinHandle<Result<(), Error>>, Error> {
+        self.check()?;
+        self.held.expiry.end(Loss::Closed);
+        let awaited = self.held.client.begin_closing();
+        let closing = Closing { holder: self, began: None, is_done: false, _awaited: awaited };
+        Ok(runtime.spawn(closing.run()))
+    }
+}
+
+impl Closing {
+    /// The body of the task.
+    async fn run(mut self) -> Result<(), Error> {
+        self.began = Some(BootTime::now());
+        let closed = self.holder.held.close().await;
+        self.is_done = true;
+        closed.map(drop).inspect_err(|error| self.log(error))
+    }
+
+    /// Blocks until the cluster has ended the lease, or the time for the exit is over.
+    fn close_at_exit(&self) -> io::Result<()> {
+        let held = &self.holder.held;
+        let exit = held.client.exit_began();
+        let left = (self.began.unwrap_or(exit).min(exit) + EXIT_MAX).since(BootTime::now());
+        if left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        let client = held.renewer.reconnected(held.cluster.clone()).with_timeout(left);
+        let lease = held.lease.id;
+        let close = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let closed = runtime.block_on(client.masters().close_lease(lease));
+            // A name lookup that hangs must not delay the exit.
+            runtime.shutdown_background();
+            closed.map(drop).map_err(io::Error::other)
+        };
+        // This thread may be inside a runtime, where it cannot run another one.
+        let thread = std::thread::Builder::new().spawn(close)?;
+        thread.join().map_err(|_| io::Error::other("the thread has panicked"))?
+    }
+
+    fn log(&self, error: &dyn std::error::Error) {
+        let lease = self.holder.lease().id;
+        tracing::debug!(lease, %error, "cannot close the lease; it ends when its ttl has passed");
+    }
+}
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        if !self.is_done
+            && let Err(error) = self.close_at_exit()
+        {
+            self.log(&error);
+        }
+    }
+}

@@ -1,0 +1,506 @@
+//! Creating a value by a callback that runs in one place of the cluster at a time.
+//!
+//! The model: a caller asks for the right to create. It is told the value, or has the right, or stands in
+//! line; then it watches the key, and is told the value when there is one, or that it is its turn. Whoever
+//! has the right runs the callback, renews the right meanwhile, and writes what the callback made under the
+//! right's token. If it dies, the cluster gives the right to the next in line.
+//!
+//! Invariants:
+//! - The callback runs only with the right, which is counted as a lease is (`lease`): from before the first
+//!   transmission of the call that gave it, less a margin. The callback is told when it is lost.
+//! - What the callback made is written only if the right is still this caller's when the write is applied:
+//!   that is for the cluster to decide, not for a clock.
+//! - A caller that goes away gives up its place, unless it dies: then its time runs out.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+
+use super::expiry::{Expiry, Loss, counted};
+use super::renewal::{RENEWAL_MIN, pause};
+use crate::api::{Change, Created, Event, State, Watch, WatchFilter, WatchOptions};
+use crate::engine::Client;
+use crate::ground::{BootTime, Deadline, Error};
+
+/// Shortest wait that the cluster takes.
+const WAIT_MIN: Duration = Duration::from_millis(10);
+
+/// Options of an exclusive create. Start from [`ExclusiveOptions::default`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExclusiveOptions {
+    /// How long the right to create lasts without a renewal, and so how long others wait for a creator that
+    /// has died. The client renews it after every third of this time. 500 ms to 60 s; 2 s by default.
+    pub ttl: Duration,
+    /// How long to wait for the value or the right to create it, at most 1 h; 60 s by default. The run time
+    /// of the callback is not limited. Zero asks once, within the client's call time-out.
+    pub wait: Duration,
+}
+
+impl Default for ExclusiveOptions {
+    fn default() -> ExclusiveOptions {
+        ExclusiveOptions { ttl: Duration::from_secs(2), wait: Duration::from_secs(60) }
+    }
+}
+
+/// Why an exclusive create returned no value.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ExclusiveError<E> {
+    /// A call failed. [`Error::applied`] says whether the value may have been written.
+    #[error(transparent)]
+    Call(#[from] Error),
+    /// Other callers held the right during the whole waiting time; this caller wrote nothing.
+    #[error("another caller was still creating the value after {0:?}")]
+    Waited(Duration),
+    /// The callback failed; nothing was written, and the next caller in line gets the right.
+    #[error("{0}")]
+    Callback(E),
+}
+
+/// The right to create a value, passed to the callback.
+#[derive(Debug, Clone)]
+pub struct Creator {
+    right: Arc<Right>,
+}
+
+impl Creator {
+    /// The token of the right. It rises with each new creator of a value, so that effects of an earlier
+    /// callback that arrive late can be recognised.
+    #[must_use]
+    pub fn token(&self) -> u64 {
+        self.right.token
+    }
+
+    /// Whether the right is still held. Only reads the clock and never waits.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.right.expiry.loss().is_none()
+    }
+
+    /// Waits until the right is lost, and returns why: [`Loss::Expired`] if it was not renewed in time, so
+    /// that another caller may get it; [`Loss::Ended`] if the cluster ended it, for example because the
+    /// value now exists; [`Loss::Closed`] once the callback has returned. Like
+    /// [`LeaseHolder::lost`](crate::LeaseHolder::lost), it returns before the cluster can give the right to
+    /// another caller.
+    pub async fn lost(&self) -> Loss {
+        self.right.expiry.lost().await
+    }
+}
+
+/// A creator, for its callback and its renewals.
+#[derive(Debug)]
+struct Right {
+    key: Key,
+    token: u64,
+    ttl: Duration,
+    expiry: Expiry,
+}
+
+/// A key, and the client to make calls about it with.
+#[derive(Debug, Clone)]
+struct Key {
+    client: Client,
+    object: i64,
+    name: String,
+}
+
+impl State {
+    /// Returns the value of a key, or writes the one that `create` returns. Only one caller in the whole
+    /// cluster runs `create` at a time. The callers get the right to create in the order in which they
+    /// asked, and a background task renews it. If `create` fails, or its caller dies or is cut off, the
+    /// next caller gets the right and runs its own `create`; [`Creator::lost`] tells a running `create`
+    /// that it has lost the right. All waiting callers get the value once it is written. Ordinary writes do
+    /// not wait for the right, and win.
+    ///
+    /// Dropping the future gives up the right, or the place in line.
+    ///
+    /// # Errors
+    /// [`ExclusiveError::Callback`] with the error of `create`. [`ExclusiveError::Waited`] after
+    /// [`ExclusiveOptions::wait`]. [`ExclusiveError::Call`] with the error of a write; refused as
+    /// `CREATION_LOST` if the right was lost before any value was written, as `TOO_MANY_CREATORS` if 1,000
+    /// callers are in line, and as `OUT_OF_BOUNDS` if an option is out of range.
+    pub async fn create_exclusive<B, E, F>(
+        &self,
+        object: i64,
+        name: &str,
+        options: ExclusiveOptions,
+        create: impl FnOnce(Creator) -> F,
+    ) -> Result<Created, ExclusiveError<E>>
+    where
+        B: Into<Vec<u8>>,
+        F: Future<Output = Result<B, E>>,
+    {
+        let key = Key { client: self.client.clone(), object, name: name.to_owned() };
+        let caller = Caller { key, options, deadline: Deadline::after(options.wait) };
+        let mut tenure = match caller.wait().await? {
+            None => return Err(ExclusiveError::Waited(options.wait)),
+            Some(Outcome::Value(created)) => return Ok(created),
+            Some(Outcome::Right(tenure)) => tenure,
+        };
+        let creator = Creator { right: tenure.right.clone() };
+        let token = tenure.right.token;
+        let made = match create(creator).await {
+            Ok(made) => made,
+            Err(error) => {
+                // Here and not in the background: a program may end with this error.
+                tenure.give_up().await;
+                return Err(ExclusiveError::Callback(error));
+            }
+        };
+        let created = self.create_with(object, name, made.into(), None, Some(token)).await?;
+        tenure.place.leave();
+        Ok(created)
+    }
+}
+
+/// How a wait for a value ends.
+enum Outcome {
+    Value(Created),
+    Right(Tenure),
+}
+
+/// The time of a creator; over when it is dropped.
+struct Tenure {
+    right: Arc<Right>,
+    renewals: tokio::task::JoinHandle<()>,
+    place: Place,
+}
+
+impl Tenure {
+    /// Lets the next in line have the right; left alone, it runs out.
+    async fn give_up(&mut self) {
+        self.right.expiry.end(Loss::Closed);
+        let Right { key, token, ttl, .. } = &*self.right;
+        let key = Key { client: key.client.with_timeout(*ttl), ..key.clone() };
+        if let Err(error) = key.abandon(*token).await {
+            tracing::debug!(token, %error, "cannot release the right to create; it will expire");
+        }
+        self.place.leave();
+    }
+}
+
+impl Drop for Tenure {
+    fn drop(&mut self) {
+        self.right.expiry.end(Loss::Closed);
+        self.renewals.abort();
+    }
+}
+
+/// A place in line, or the right; given up when it is dropped, unless there is nothing to give up.
+struct Place {
+    key: Key,
+    token: u64,
+    is_left: bool,
+}
+
+impl Place {
+    fn leave(&mut self) {
+        self.is_left = true;
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if self.is_left {
+            return;
+        }
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let (key, token) = (self.key.clone(), self.token);
+            runtime.spawn(async move {
+                if let Err(error) = key.abandon(token).await {
+                    tracing::debug!(token, %error, "cannot release the right to create; it will expire");
+                }
+            });
+        }
+    }
+}
+
+/// How a caller stands.
+enum Status {
+    Value(Created),
+    Creating {
+        token: u64,
+        ttl: Duration,
+    },
+    Waiting {
+        token: u64,
+    },
+    /// It neither waits nor has the right, and there is no value (any more).
+    Nothing,
+}
+
+/// What a watch shows to a caller that waits.
+enum Observed {
+    Value(Created),
+    /// It may stand otherwise than before.
+    Turn,
+    /// The watch can show nothing any more.
+    Compacted,
+}
+
+/// A caller that waits for a value, or for the right to create it.
+struct Caller {
+    key: Key,
+    options: ExclusiveOptions,
+    deadline: Deadline,
+}
+
+impl Caller {
+    /// The value or the right; None if there was neither for too long.
+    async fn wait(&self) -> Result<Option<Outcome>, Error> {
+        // Nobody has run a callback.
+        self.wait_in_queue().await.map_err(|error| match error {
+            Error::OutcomeUnknown { cause, header } | Error::Unavailable { cause, header } => {
+                Error::NotApplied { cause, header }
+            }
+            error @ (Error::Refused { .. }
+            | Error::NotApplied { .. }
+            | Error::SessionExpired { .. }
+            | Error::LeaseLost { .. }) => error,
+        })
+    }
+
+    async fn wait_in_queue(&self) -> Result<Option<Outcome>, Error> {
+        let mut place: Option<Place> = None;
+        let mut watch: Option<Watch> = None;
+        let mut must_ask = self.options.wait.is_zero();
+        while std::mem::take(&mut must_ask) || !self.deadline.has_passed() {
+            let began = BootTime::now();
+            let status = match &place {
+                None => self.ask().await?,
+                Some(place) => self.client().keep(place.token).await?,
+            };
+            match status {
+                Status::Value(created) => {
+                    place.iter_mut().for_each(Place::leave);
+                    return Ok(Some(Outcome::Value(created)));
+                }
+                Status::Nothing => {
+                    place.iter_mut().for_each(Place::leave);
+                    place = None;
+                }
+                Status::Creating { token, ttl } => {
+                    let own = place.take().unwrap_or_else(|| self.place(token));
+                    let ttl = ttl.min(self.options.ttl);
+                    let expiry = Expiry::new(began + counted(ttl));
+                    // An answer that came too late for that is asked for again.
+                    if expiry.loss().is_none() {
+                        return Ok(Some(Outcome::Right(self.tenure(own, ttl, expiry, began))));
+                    }
+                    place = Some(own);
+                }
+                // Its place expires after `WAIT_MIN`, but it may get the right before that.
+                Status::Waiting { token } if self.options.wait.is_zero() => {
+                    place = Some(self.place(token));
+                }
+                Status::Waiting { token } => {
+                    place.get_or_insert_with(|| self.place(token));
+                    // From here on nothing is missed, once it has been asked again how it stands.
+                    let Some(watching) = &mut watch else {
+                        watch = Some(self.watch().await?);
+                        continue;
+                    };
+                    let observed = tokio::select! {
+                        observed = self.observe(watching, token) => observed?,
+                        () = self.deadline.reached() => return Ok(None),
+                    };
+                    match observed {
+                        Observed::Value(created) => {
+                            place.iter_mut().for_each(Place::leave);
+                            return Ok(Some(Outcome::Value(created)));
+                        }
+                        Observed::Turn => {}
+                        Observed::Compacted => watch = None,
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// A client for one call: it takes no longer than the wait, if there is one.
+    fn client(&self) -> Key {
+        if self.options.wait.is_zero() {
+            return self.key.clone();
+        }
+        let timeout = self.key.client.call_timeout().min(self.deadline.remaining());
+        Key { client: self.key.client.with_timeout(timeout), ..self.key.clone() }
+    }
+
+    fn place(&self, token: u64) -> Place {
+        Place { key: self.key.clone(), token, is_left: false }
+    }
+
+    fn tenure(&self, place: Place, ttl: Duration, expiry: Expiry, began: BootTime) -> Tenure {
+        let right = Arc::new(Right { key: self.key.clone(), token: place.token, ttl, expiry });
+        let renewals = tokio::spawn(renew(right.clone(), began));
+        Tenure { right, renewals, place }
+    }
+
+    async fn ask(&self) -> Result<Status, Error> {
+        use proto::ask_to_create_response::Outcome;
+        let Key { client, object, name } = self.client();
+        let wait = self.deadline.remaining().max(WAIT_MIN);
+        let request = proto::AskToCreateRequest {
+            context: None,
+            namespace: client.namespace().to_owned(),
+            object_id: object,
+            name,
+            ttl_ms: millis(self.options.ttl),
+            wait_ms: millis(wait),
+        };
+        let response = client.write(request).await?;
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        match response.outcome {
+            Some(Outcome::Exists(value)) => Ok(Status::exists(value, revision)),
+            Some(Outcome::Creating(creating)) => Ok(Status::creating(creating)),
+            Some(Outcome::Waiting(waiting)) => Ok(Status::Waiting { token: waiting.token }),
+            None => Err(Error::malformed("AskToCreate", response.header.as_ref())),
+        }
+    }
+
+    async fn watch(&self) -> Result<Watch, Error> {
+        let Key { client, object, name } = self.client();
+        let filters = vec![WatchFilter::State { object: Some(object), name_prefix: name }];
+        client.watch(WatchOptions { filters, ..WatchOptions::default() }).await
+    }
+
+    async fn observe(&self, watch: &mut Watch, token: u64) -> Result<Observed, Error> {
+        loop {
+            let Change { revision, event } = match watch.next().await {
+                Ok(change) => change,
+                // The watch goes on as soon as there is a node; the deadline says for how long.
+                Err(Error::Unavailable { .. }) => continue,
+                Err(error) if error.reason() == Some("COMPACTED") => {
+                    return Ok(Observed::Compacted);
+                }
+                Err(error) => return Err(error),
+            };
+            // The filter passes every name that begins with ours.
+            match event {
+                Event::StatePut { name, value, .. } if name == self.key.name => {
+                    let mod_revision = revision;
+                    return Ok(Observed::Value(Created {
+                        created: false,
+                        value,
+                        mod_revision,
+                        revision,
+                    }));
+                }
+                Event::CreatorChanged { name, token: creator, .. }
+                    if name == self.key.name && creator.is_none_or(|creator| creator >= token) =>
+                {
+                    return Ok(Observed::Turn);
+                }
+                Event::StatePut { .. }
+                | Event::CreatorChanged { .. }
+                | Event::StateDeleted { .. }
+                | Event::ObjectCreated { .. }
+                | Event::Master { .. }
+                | Event::ChangeSource { .. }
+                | Event::StoredObject { .. }
+                | Event::Variable { .. } => {}
+            }
+        }
+    }
+}
+
+impl Key {
+    /// Renews the right, or asks how a caller stands that waits.
+    async fn keep(&self, token: u64) -> Result<Status, Error> {
+        use proto::keep_creating_response::Outcome;
+        let request = proto::KeepCreatingRequest {
+            context: None,
+            namespace: self.client.namespace().to_owned(),
+            object_id: self.object,
+            name: self.name.clone(),
+            token,
+        };
+        let response = match self.client.write(request).await {
+            Err(error) if error.reason() == Some("CREATION_LOST") => return Ok(Status::Nothing),
+            answer => answer?,
+        };
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        match response.outcome {
+            Some(Outcome::Exists(value)) => Ok(Status::exists(value, revision)),
+            Some(Outcome::Creating(creating)) => Ok(Status::creating(creating)),
+            Some(Outcome::Waiting(waiting)) => Ok(Status::Waiting { token: waiting.token }),
+            None => Err(Error::malformed("KeepCreating", response.header.as_ref())),
+        }
+    }
+
+    async fn abandon(&self, token: u64) -> Result<bool, Error> {
+        let request = proto::AbandonCreatingRequest {
+            context: None,
+            namespace: self.client.namespace().to_owned(),
+            object_id: self.object,
+            name: self.name.clone(),
+            token,
+        };
+        Ok(self.client.write(request).await?.abandoned)
+    }
+}
+
+impl Status {
+    fn exists(value: proto::StateValue, revision: u64) -> Status {
+        let proto::StateValue { value, mod_revision, is_gone } = value;
+        match is_gone {
+            true => Status::Nothing,
+            false => Status::Value(Created { created: false, value, mod_revision, revision }),
+        }
+    }
+
+    fn creating(creating: proto::Creating) -> Status {
+        let proto::Creating { token, ttl_ms } = creating;
+        Status::Creating { token, ttl: Duration::from_millis(ttl_ms) }
+    }
+}
+
+/// Renews the right until it is lost.
+async fn renew(right: Arc<Right>, mut began: BootTime) {
+    let mut wait = right.ttl / 3;
+    loop {
+        if right.expiry.sleep_until(began + wait).await.is_some() {
+            return;
+        }
+        began = BootTime::now();
+        let left = right.expiry.until().since(began).saturating_sub(RENEWAL_MIN);
+        let key = Key { client: right.key.client.with_timeout(left), ..right.key.clone() };
+        let status = tokio::select! {
+            status = key.keep(right.token) => status,
+            _ = right.expiry.lost() => return,
+        };
+        // The clock first: an answer that comes too late must not be looked at.
+        if right.expiry.loss().is_some() {
+            return;
+        }
+        wait = match status {
+            Ok(Status::Creating { ttl, .. }) => {
+                let ttl = ttl.min(right.ttl);
+                if !right.expiry.extend(BootTime::now(), began + counted(ttl)) {
+                    return;
+                }
+                ttl / 3
+            }
+            Ok(Status::Value(_) | Status::Waiting { .. } | Status::Nothing) => {
+                right.expiry.end(Loss::Ended);
+                return;
+            }
+            // The right has gone with its cluster.
+            Err(error) if error.is_of_other_cluster() => {
+                right.expiry.end(Loss::Ended);
+                return;
+            }
+            Err(error) => {
+                let token = right.token;
+                tracing::warn!(token, %error, "cannot renew the right to create; retrying");
+                BootTime::now().since(began) + pause(right.ttl)
+            }
+        };
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

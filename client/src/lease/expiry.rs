@@ -1,0 +1,296 @@
+//! The life of a lease, as its holder counts it.
+//!
+//! Two counts run on CLOCK_BOOTTIME, and the lease is lost when the first of them ends: from before
+//! the first transmission of the last renewal, for the lease's ttl; and, while a node can shrink the
+//! lease because it is attached there, from before the last message that this node has answered, for
+//! the grace. A renewal for the grace alone moves the end of the first count up, from the moment before it is
+//! sent. Each count is shorter than what the cluster counts by a margin of 1 % and 10 ms.
+//!
+//! Invariant: the clock is compared before anything else is done, and a loss is never taken back.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::ground::BootTime;
+
+/// Longest sleep between two looks at the clock.
+const TICK: Duration = Duration::from_millis(100);
+/// What a client's clock and the cluster's may differ by at any ttl; 1 % comes on top.
+const MARGIN: Duration = Duration::from_millis(10);
+
+/// Why a lease ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    /// As far as the holder can tell, it was not renewed in time.
+    Expired,
+    /// The cluster ended it: the master was set inactive, or its installation opened another lease. Or
+    /// another cluster has replaced the one that granted it.
+    Ended,
+    /// Its holder closed or dropped it.
+    Closed,
+}
+
+/// How much of a lease its holder counts on.
+pub(super) fn counted(ttl: Duration) -> Duration {
+    ttl.saturating_sub(ttl / 100).saturating_sub(MARGIN)
+}
+
+/// The life of one lease: how long it lasts by the holder's own count, and whether it is over.
+#[derive(Debug)]
+pub(super) struct Expiry {
+    // A std lock: held for a comparison, never across an await.
+    status: Mutex<Status>,
+    loss: watch::Sender<Option<Loss>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Status {
+    /// Where the count from the last renewal ends.
+    until: BootTime,
+    /// Where the count from the last proof of the connection ends, while a node can shrink the lease.
+    graced: Option<BootTime>,
+    /// Once set, never changed.
+    loss: Option<Loss>,
+}
+
+impl Status {
+    /// The earlier of the two counts' ends.
+    fn end(&self) -> BootTime {
+        self.graced.map_or(self.until, |graced| graced.min(self.until))
+    }
+}
+
+impl Expiry {
+    pub(super) fn new(until: BootTime) -> Expiry {
+        let status = Status { until, graced: None, loss: None };
+        Expiry { status: Mutex::new(status), loss: watch::Sender::new(None) }
+    }
+
+    /// Whether the lease is lost at this moment.
+    pub(super) fn loss(&self) -> Option<Loss> {
+        self.loss_at(BootTime::now())
+    }
+
+    fn loss_at(&self, now: BootTime) -> Option<Loss> {
+        self.settle(&mut self.lock(), now)
+    }
+
+    /// Moves the end, unless the lease is lost by `now`; returns whether it did.
+    pub(super) fn extend(&self, now: BootTime, until: BootTime) -> bool {
+        let mut status = self.lock();
+        let is_live = self.settle(&mut status, now).is_none();
+        if is_live {
+            status.until = status.until.max(until);
+        }
+        is_live
+    }
+
+    /// Moves the end up, unless it is sooner anyway or the lease is lost by `now`; returns whether it lives.
+    pub(super) fn shorten(&self, now: BootTime, until: BootTime) -> bool {
+        let mut status = self.lock();
+        let is_live = self.settle(&mut status, now).is_none();
+        if is_live {
+            status.until = status.until.min(until);
+        }
+        is_live
+    }
+
+    /// From here on a node can shrink the lease, and has not before this count began.
+    pub(super) fn attach(&self, until: BootTime) {
+        self.lock().graced.get_or_insert(until);
+    }
+
+    /// Moves the end of the connection's count, unless the lease is lost by `now`.
+    pub(super) fn prove(&self, now: BootTime, until: BootTime) {
+        let mut status = self.lock();
+        if self.settle(&mut status, now).is_none() {
+            status.graced = status.graced.map(|graced| graced.max(until));
+        }
+    }
+
+    /// No node can shrink the lease as it is now, unless it is lost by `now`.
+    pub(super) fn detach(&self, now: BootTime) {
+        let mut status = self.lock();
+        if self.settle(&mut status, now).is_none() {
+            status.graced = None;
+        }
+    }
+
+    pub(super) fn end(&self, loss: Loss) {
+        let now = BootTime::now();
+        let mut status = self.lock();
+        if self.settle(&mut status, now).is_none() {
+            status.loss = Some(loss);
+            (status.until, status.graced) = (status.until.min(now), None);
+            self.loss.send_replace(Some(loss));
+        }
+    }
+
+    /// When the lease is lost if nothing is heard any more, or when it was lost.
+    pub(super) fn until(&self) -> BootTime {
+        self.lock().end()
+    }
+
+    /// Waits until the lease is lost.
+    pub(super) async fn lost(&self) -> Loss {
+        self.wait(None, TICK).await.expect("only a loss ends this wait")
+    }
+
+    /// As [`Expiry::lost`], while another task looks at the clock. A thousand waiters would spend much of their
+    /// time doing so.
+    pub(super) async fn found_lost(&self) -> Loss {
+        self.wait(None, Duration::MAX).await.expect("only a loss ends this wait")
+    }
+
+    /// Waits until `at`, or until the lease is lost.
+    pub(super) async fn sleep_until(&self, at: BootTime) -> Option<Loss> {
+        self.wait(Some(at), TICK).await
+    }
+
+    async fn wait(&self, at: Option<BootTime>, tick: Duration) -> Option<Loss> {
+        let mut told = self.loss.subscribe();
+        loop {
+            let now = BootTime::now();
+            let loss = self.loss_at(now);
+            if loss.is_some() || at.is_some_and(|at| at <= now) {
+                return loss;
+            }
+            let until = self.until();
+            let left = at.map_or(until, |at| at.min(until)).since(now);
+            // The sender lives as long as `self`, so `changed` cannot fail; a time-out only means
+            // that it is time to look at the clock.
+            let _ = tokio::time::timeout(left.min(tick), told.changed()).await;
+        }
+    }
+
+    /// The one place where the clock is compared with the end.
+    fn settle(&self, status: &mut Status, now: BootTime) -> Option<Loss> {
+        if status.loss.is_none() && now >= status.end() {
+            status.loss = Some(Loss::Expired);
+            self.loss.send_replace(Some(Loss::Expired));
+        }
+        status.loss
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Status> {
+        // No code under this lock panics half-way through a change.
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! The count of a lease against the clock, at chosen moments.
+
+    use super::*;
+
+    // M5
+    #[test]
+    fn count_leaves_one_percent_and_ten_milliseconds() {
+        assert_eq!(counted(Duration::from_secs(10)), Duration::from_millis(9_890));
+        assert_eq!(counted(Duration::from_millis(500)), Duration::from_millis(485));
+        assert_eq!(counted(Duration::from_millis(5)), Duration::ZERO);
+    }
+
+    // M5
+    #[test]
+    fn late_reply_revives_nothing() {
+        let start = BootTime::now();
+        let end = start + Duration::from_secs(3600);
+        let expiry = Expiry::new(end);
+        assert_eq!(expiry.loss_at(start), None);
+        // The reply arrives at the very moment the lease ends, or later, before anyone looked.
+        assert!(!expiry.extend(end, end + Duration::from_secs(3600)));
+        // The loss stays, even if the clock were read as earlier again.
+        assert_eq!(expiry.loss_at(start), Some(Loss::Expired));
+        assert_eq!(expiry.until(), end);
+    }
+
+    // M5
+    #[test]
+    fn reply_in_time_moves_the_end_and_never_back() {
+        let start = BootTime::now();
+        let end = start + Duration::from_secs(3600);
+        let later = end + Duration::from_secs(60);
+        let expiry = Expiry::new(end);
+        assert!(expiry.extend(start, later));
+        assert!(expiry.extend(start, end));
+        assert_eq!(expiry.loss_at(end), None);
+        assert_eq!(expiry.loss_at(later), Some(Loss::Expired));
+    }
+
+    // M6
+    #[test]
+    fn end_moves_up_only_while_the_lease_lives() {
+        let start = BootTime::now();
+        let (sooner, end) = (start + Duration::from_secs(1000), start + Duration::from_secs(3600));
+        let expiry = Expiry::new(end);
+        assert!(expiry.shorten(start, sooner));
+        assert!(expiry.shorten(start, end));
+        assert_eq!(expiry.until(), sooner);
+        assert!(!expiry.shorten(sooner, start), "it is lost");
+        assert_eq!(expiry.until(), sooner);
+    }
+
+    #[test]
+    fn first_loss_stays() {
+        let expiry = Expiry::new(BootTime::now() + Duration::from_secs(3600));
+        expiry.end(Loss::Ended);
+        expiry.end(Loss::Closed);
+        assert_eq!(expiry.loss(), Some(Loss::Ended));
+        assert!(expiry.until() <= BootTime::now());
+    }
+
+    // M5: nobody need look for the loss to be told.
+    #[tokio::test]
+    async fn loss_is_told_when_the_clock_reaches_the_end() {
+        let expiry = Expiry::new(BootTime::now() + Duration::from_millis(30));
+        let told = tokio::time::timeout(Duration::from_secs(60), expiry.lost()).await;
+        assert_eq!(told, Ok(Loss::Expired));
+        assert!(BootTime::now() >= expiry.until());
+    }
+
+    // M5: a timer that is late does not make the loss late for whoever looks.
+    #[tokio::test]
+    async fn check_needs_no_timer() {
+        let expiry = Expiry::new(BootTime::now());
+        assert_eq!(expiry.loss(), Some(Loss::Expired));
+        assert_eq!(expiry.lost().await, Loss::Expired);
+    }
+
+    // M6
+    #[test]
+    fn connection_count_ends_a_lease_that_has_time_left() {
+        let start = BootTime::now();
+        let (proof, later) = (start + Duration::from_secs(1000), start + Duration::from_secs(2000));
+        let end = start + Duration::from_secs(3600);
+        let expiry = Expiry::new(end);
+        expiry.attach(proof);
+        // A second attachment proves nothing by itself.
+        expiry.attach(later);
+        assert_eq!(expiry.until(), proof);
+        expiry.prove(start, later);
+        expiry.prove(start, proof);
+        assert_eq!(expiry.until(), later);
+        // What is proven too late revives nothing, and neither does letting go.
+        expiry.prove(later, end);
+        expiry.detach(start);
+        assert_eq!(expiry.loss_at(start), Some(Loss::Expired));
+        assert_eq!(expiry.until(), later);
+    }
+
+    // M6
+    #[test]
+    fn detached_lease_counts_from_its_renewal_alone() {
+        let start = BootTime::now();
+        let end = start + Duration::from_secs(3600);
+        let expiry = Expiry::new(end);
+        expiry.prove(start, start + Duration::from_secs(7));
+        assert_eq!(expiry.until(), end, "nothing is attached that could be proven");
+        expiry.attach(start + Duration::from_secs(5));
+        expiry.detach(start);
+        assert_eq!(expiry.until(), end);
+    }
+}

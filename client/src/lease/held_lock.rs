@@ -1,0 +1,118 @@
+//! A lock that this program holds, and the lease under it.
+//!
+//! Invariant: a lock counts as lost before anything is sent that frees it.
+
+use tokio::runtime::Handle;
+
+use super::expiry::Loss;
+use super::holder::LeaseHolder;
+use crate::api::{Grant, LockFence};
+use crate::ground::{Applied, Error};
+
+/// A lock that this program holds. A background task keeps it, and logs a warning if it is lost.
+///
+/// [`HeldLock::release`] frees it, and tells whether it was held to the end. Dropping it frees it in the
+/// background. [`Client::close`](crate::Client::close) waits for that, and so does the end of the runtime, for
+/// 2 s at most. After [`std::process::exit`] the lock stays taken until its ttl has passed.
+#[derive(Debug)]
+pub struct HeldLock {
+    name: String,
+    grant: Grant,
+    lease: LockLease,
+}
+
+/// A lease for one lock. It is closed when it is dropped, so that nobody waits for a caller that has gone.
+#[derive(Debug)]
+pub(super) struct LockLease {
+    /// `None` only while it is being consumed.
+    holder: Option<LeaseHolder>,
+    /// It may be dropped on a thread without a runtime.
+    runtime: Handle,
+}
+
+impl HeldLock {
+    pub(super) fn new(name: &str, grant: Grant, lease: LockLease) -> HeldLock {
+        lease.holder().name_lock(name);
+        HeldLock { name: name.to_owned(), grant, lease }
+    }
+
+    /// The name of the lock.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The token and the slot.
+    #[must_use]
+    pub fn grant(&self) -> Grant {
+        self.grant
+    }
+
+    /// The proof for writes, such as [`State::set_fenced`](crate::State::set_fenced).
+    #[must_use]
+    pub fn fence(&self) -> LockFence {
+        LockFence { lock: self.name.clone(), token: self.grant.token }
+    }
+
+    /// The lease that holds it: it says in time when the lock is lost.
+    #[must_use]
+    pub fn lease(&self) -> &LeaseHolder {
+        self.lease.holder()
+    }
+
+    /// Whether the lock is still held, as far as its lease tells. Only reads the clock and never waits.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.lease().is_live()
+    }
+
+    /// Waits until the lock is lost; see [`LeaseHolder::lost`].
+    pub async fn lost(&self) -> Loss {
+        self.lease().lost().await
+    }
+
+    /// Frees the lock at once. Stop everything that depends on it first.
+    ///
+    /// # Errors
+    /// As for any write: the lock is then free when its ttl has passed. [`Error::LeaseLost`] if it was already
+    /// lost.
+    pub async fn release(self) -> Result<(), Error> {
+        self.lease.close().await
+    }
+
+    /// Stops renewing the lock without freeing it, as if this program had died. Use it when the work under
+    /// the lock may still be running.
+    pub fn abandon(mut self) {
+        self.lease.holder = None;
+    }
+}
+
+impl LockLease {
+    pub(super) fn new(holder: LeaseHolder) -> LockLease {
+        LockLease { holder: Some(holder), runtime: Handle::current() }
+    }
+
+    pub(super) fn holder(&self) -> &LeaseHolder {
+        self.holder.as_ref().expect("only consuming it takes the holder")
+    }
+
+    /// Closes the lease. That goes on in the background if the future is dropped.
+    pub(super) async fn close(mut self) -> Result<(), Error> {
+        let holder = self.holder.take().expect("only consuming it takes the holder");
+        let lease = holder.lease().id;
+        match holder.close_on(&self.runtime)?.await {
+            Ok(closed) => closed,
+            // The runtime has stopped.
+            Err(_) => Err(Error::LeaseLost { lease, applied: Applied::Unknown }),
+        }
+    }
+}
+
+impl Drop for LockLease {
+    fn drop(&mut self) {
+        if let Some(holder) = self.holder.take() {
+            // A lease that is already lost needs no closing.
+            drop(holder.close_on(&self.runtime));
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! A lease that renews itself, and says in time when it is lost.
+//!
+//! The cluster gives a master's change sources to another one when its lease has run out by the
+//! cluster's clock. The holder must have stopped by then, also if it was cut off, suspended or
+//! stopped by a signal meanwhile. So it counts the lease by itself, and earlier:
+//!
+//! - from *before the first transmission* of the renewal that succeeded, on CLOCK_BOOTTIME,
+//! - less a margin of 1 % and 10 ms, for clocks that run at different speeds,
+//! - and for a lease with a grace also from its connection's last sign of life (`attach`).
+//!
+//! Invariants:
+//! - Once the clock has reached the end so counted the lease is lost for good: whoever looks first
+//!   (a caller, the renewing task, a reply that comes in) compares the clock before anything else,
+//!   and the loss is never taken back. A late reply revives nothing.
+//! - No renewal is sent for a lease that was reported lost.
+//! - [`LeaseHolder::is_live`] is exact. [`LeaseHolder::lost`] wakes through tokio's timers, which
+//!   stand still while the machine is suspended and may fire late on a busy runtime: it looks at
+//!   the clock at least every 100 ms. Whatever must not happen without the lease is to check first.
+
+use std::sync::{Arc, Once, OnceLock};
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::attach;
+use super::claim::Source;
+use super::expiry::{Expiry, Loss, counted};
+use super::lock_request::LockRequest;
+use super::queue::{self, Asked};
+use super::renewal::{Held, Span, pause, renew};
+use crate::api::{AnyFence, Claimed, Grant, HeldBy, Instance, Lease, OpenedLease, Slots, Written};
+use crate::engine::Client;
+use crate::ground::{Applied, BootTime, Deadline, Error};
+
+/// Shortest ttl that the cluster grants; it refuses shorter ones, and must get to see them.
+const TTL_MIN: Duration = Duration::from_millis(500);
+
+/// A live lease of a master. A background task renews it after every third of its ttl.
+///
+/// Dropping it stops the renewals, and the lease expires; [`LeaseHolder::close`] ends it at once.
+#[derive(Debug)]
+pub struct LeaseHolder {
+    pub(super) held: Arc<Held>,
+    renewals: JoinHandle<()>,
+    /// For a lease with a grace.
+    attachment: Option<JoinHandle<()>>,
+}
+
+/// The result of opening a lease.
+#[derive(Debug)]
+pub enum Opened {
+    /// The lease was granted.
+    Granted(LeaseHolder),
+    /// Another instance holds a live lease for that name. Try again when it has expired.
+    HeldBy(HeldBy),
+}
+
+impl LeaseHolder {
+    /// Opens a lease and keeps it alive; see [`Masters::open_lease`](crate::Masters::open_lease). Retries
+    /// within the client's call time-out if an answer arrives too late to be useful.
+    ///
+    /// # Errors
+    /// As for any write.
+    pub async fn open(
+        client: &Client,
+        name: &str,
+        instance: &Instance,
+        ttl: Duration,
+    ) -> Result<Opened, Error> {
+        LeaseHolder::open_with_grace(client, name, instance, ttl, Duration::ZERO).await
+    }
+
+    /// As [`LeaseHolder::open`], with a lease that ends early if this process dies or loses its connection:
+    /// within `grace` after a node has noticed it, instead of after the ttl. See
+    /// [`Masters::open_lease_with_grace`](crate::Masters::open_lease_with_grace).
+    ///
+    /// In return, a holder that reaches no node or no leader for almost as long as `grace` treats its lease
+    /// as lost. So choose a `grace` well above the length of an election and of short network failures.
+    ///
+    /// # Errors
+    /// As for any write; refused as `OUT_OF_BOUNDS` if `grace` is neither zero nor 500 ms to `ttl`.
+    pub async fn open_with_grace(
+        client: &Client,
+        name: &str,
+        instance: &Instance,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<Opened, Error> {
+        LeaseHolder::open_as(client, Some((name, instance)), ttl, grace).await
+    }
+
+    /// Opens a lease for locks alone, and keeps it alive. A `grace` of zero is none.
+    ///
+    /// # Errors
+    /// As [`LeaseHolder::open_with_grace`].
+    pub async fn open_for_locks(
+        client: &Client,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<LeaseHolder, Error> {
+        match LeaseHolder::open_as(client, None, ttl, grace).await? {
+            Opened::Granted(holder) => Ok(holder),
+            Opened::HeldBy(_) => Err(Error::malformed("OpenLockLease", None)),
+        }
+    }
+
+    /// Opens the lease of a master, or one for locks.
+    async fn open_as(
+        client: &Client,
+        master: Option<(&str, &Instance)>,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<Opened, Error> {
+        // A session of its own, so that renewals never queue behind the program's writes.
+        let own = client.with_own_session();
+        let deadline = Deadline::after(client.call_timeout());
+        // Of an attempt that may have been granted, whatever became of later ones.
+        let mut doubt: Option<Error> = None;
+        loop {
+            if let Err(error) = own.with_timeout(deadline.remaining()).open_session().await {
+                return Err(doubt.unwrap_or(error));
+            }
+            let began = BootTime::now();
+            // An answer that takes longer is of no use.
+            let timeout = deadline.remaining().min(ttl.max(TTL_MIN));
+            let caller = own.with_timeout(timeout);
+            let opened = match master {
+                Some((name, instance)) => {
+                    caller.masters().open_lease_with_grace(name, instance, ttl, grace).await
+                }
+                None => caller.locks().open_lease(ttl, grace).await.map(OpenedLease::Granted),
+            };
+            let error = match opened {
+                Ok(OpenedLease::HeldBy(holder)) => return Ok(Opened::HeldBy(holder)),
+                Ok(OpenedLease::Granted(lease)) => {
+                    let until = began + counted(lease.ttl.min(ttl));
+                    let granted = proto::Lease { lease_id: lease.id, ..Default::default() };
+                    match client.pool().cluster_of(&granted) {
+                        Ok(cluster) if BootTime::now() < until => {
+                            let held = Held {
+                                client: client.clone(),
+                                cluster,
+                                renewer: own,
+                                lease,
+                                grace,
+                                expiry: Expiry::new(until),
+                                renewed: watch::Sender::new(0),
+                                span: watch::Sender::new(Span::Full),
+                                lock: OnceLock::new(),
+                                loss_logged: Once::new(),
+                                _instance: master.map(|(_, instance)| instance.clone()),
+                            };
+                            return Ok(Opened::Granted(LeaseHolder::start(held, began)));
+                        }
+                        Ok(_) => Error::LeaseLost { lease: lease.id, applied: Applied::Unknown },
+                        Err(error) => error,
+                    }
+                }
+                Err(error @ Error::Refused { .. }) => return Err(error),
+                Err(error) => error,
+            };
+            let error = match doubt.take() {
+                Some(doubt) if error.applied() == Applied::No => doubt,
+                _ => error,
+            };
+            if deadline.has_passed() {
+                return Err(error);
+            }
+            doubt = Some(error).filter(|error| error.applied() == Applied::Unknown);
+            tokio::time::sleep(deadline.remaining().min(pause(ttl))).await;
+        }
+    }
+
+    /// The lease itself.
+    #[must_use]
+    pub fn lease(&self) -> Lease {
+        self.held.lease
+    }
+
+    /// The master that the lease makes active.
+    #[must_use]
+    pub fn master(&self) -> i64 {
+        self.held.lease.master
+    }
+
+    /// Whether the lease is still held. Only reads the clock and never waits.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.check().is_ok()
+    }
+
+    /// As [`LeaseHolder::is_live`], for use with `?`.
+    ///
+    /// # Errors
+    /// [`Error::LeaseLost`] once the lease is no longer held.
+    pub fn check(&self) -> Result<(), Error> {
+        self.held.check(Applied::No)
+    }
+
+    /// Waits until the lease is lost, and returns why. Returns before the cluster can give the claims to
+    /// another master, unless the machine was suspended or the runtime was blocked. Timers may fire late in
+    /// these cases, so check [`LeaseHolder::is_live`] before each action that needs the lease.
+    pub async fn lost(&self) -> Loss {
+        self.held.expiry.lost().await
+    }
+
+    /// The time at which the lease is lost unless it is renewed before (or, for a lease with a grace, its
+    /// connection is confirmed); for a lost lease, the time of the loss.
+    #[must_use]
+    pub fn lost_at(&self) -> BootTime {
+        self.held.expiry.until()
+    }
+
+    /// Claims a change source. Repeating the claim returns the same token.
+    ///
+    /// # Errors
+    /// As for any write; [`Error::LeaseLost`] if the lease is lost before or during the call.
+    pub async fn claim(&self, change_source: i64) -> Result<Claimed, Error> {
+        let client = self.held.client();
+        let sources = client.change_sources();
+        self.held.guard(sources.claim(self.held.lease.id, change_source)).await
+    }
+
+    /// Waits in line for a change source, first come, first served, and claims it. Waits as long as the
+    /// lease is live, even while no node can be reached or the cluster has no leader.
+    ///
+    /// Dropping the future leaves the line, and releases the change source if it was granted at the same
+    /// moment. So do not claim the same change source, or another one of its group, by other means in the
+    /// meantime.
+    ///
+    /// # Errors
+    /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as
+    /// `UNKNOWN_CHANGE_SOURCE`, `TOO_MANY_CLAIMS`, `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
+    pub async fn await_claim(&self, change_source: i64) -> Result<u64, Error> {
+        queue::wait(&self.held, Source(change_source)).await
+    }
+
+    /// Waits until a lock is free, first come, first served, and holds it under this lease. Dropping the
+    /// future leaves the line. [`Locks::hold`](crate::Locks::hold) opens a lease for one lock.
+    ///
+    /// # Errors
+    /// As [`Locks::hold`](crate::Locks::hold).
+    pub async fn acquire(&self, name: &str, slots: &Slots) -> Result<Grant, Error> {
+        queue::wait(&self.held, LockRequest::new(name, slots)).await
+    }
+
+    /// Holds a lock under this lease if it is free; returns `None` if it is not.
+    ///
+    /// # Errors
+    /// As [`LeaseHolder::acquire`].
+    pub async fn try_acquire(&self, name: &str, slots: &Slots) -> Result<Option<Grant>, Error> {
+        self.ask(&LockRequest::new(name, slots), false).await.map(Asked::granted)
+    }
+
+    /// See [`LockRequest::acquire`].
+    pub(super) async fn ask(
+        &self,
+        request: &LockRequest,
+        waits: bool,
+    ) -> Result<Asked<Grant>, Error> {
+        self.held.guard(request.acquire(&self.held.client(), self.held.lease.id, waits)).await
+    }
+
+    /// Waits for a lock for which the lease was in line at this revision.
+    pub(super) async fn await_grant(
+        &self,
+        request: &LockRequest,
+        revision: u64,
+    ) -> Result<Grant, Error> {
+        self.held.guard(queue::wait_in_place(&self.held, request, Some(revision))).await
+    }
+
+    /// Names the lock that is lost with this lease, for the log.
+    pub(super) fn name_lock(&self, name: &str) {
+        self.held.lock.get_or_init(|| name.to_owned());
+    }
+
+    /// Releases a claim if it is still held under this token; returns whether it was.
+    ///
+    /// # Errors
+    /// As [`LeaseHolder::claim`].
+    pub async fn release(&self, change_source: i64, token: u64) -> Result<bool, Error> {
+        let client = self.held.client();
+        self.held.guard(client.change_sources().release(change_source, token)).await
+    }
+
+    /// Overwrites a value under a fence; see [`State::set_fenced`](crate::State::set_fenced).
+    ///
+    /// # Errors
+    /// As for any write; [`Error::LeaseLost`] if the lease is lost before or during the call.
+    pub async fn set_fenced(
+        &self,
+        object: i64,
+        name: &str,
+        bytes: impl Into<Vec<u8>>,
+        fence: impl Into<AnyFence>,
+    ) -> Result<Written, Error> {
+        let client = self.held.client();
+        self.held.guard(client.state().set_fenced(object, name, bytes, fence)).await
+    }
+
+    /// Ends the lease and releases all its claims at once; returns the number of claims. Stop everything
+    /// that depends on them first: the lease counts as lost as soon as this is called.
+    ///
+    /// # Errors
+    /// As for any write: the lease then expires by itself. [`Error::LeaseLost`] if it was already lost.
+    pub async fn close(self) -> Result<u32, Error> {
+        self.check()?;
+        self.held.expiry.end(Loss::Closed);
+        self.held.close().await
+    }
+
+    fn start(held: Held, began: BootTime) -> LeaseHolder {
+        let held = Arc::new(held);
+        let renewed = held.clone();
+        let renewals = tokio::spawn(async move {
+            renew(&renewed, began).await;
+            renewed.log_loss();
+        });
+        let attachment = (!held.grace.is_zero()).then(|| tokio::spawn(attach::keep(held.clone())));
+        LeaseHolder { held, renewals, attachment }
+    }
+}
+
+impl Drop for LeaseHolder {
+    fn drop(&mut self) {
+        self.held.expiry.end(Loss::Closed);
+        // A blocked runtime may not have run the renewing task since the loss.
+        self.held.log_loss();
+        self.renewals.abort();
+        if let Some(attachment) = &self.attachment {
+            attachment.abort();
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! A request for a lock: its slots or units, who asks, and how it is sent and withdrawn.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::watch_event::Event;
+use holdfast_proto::v1::watch_filter::What;
+use tonic::Code;
+
+use super::queue::{Asked, Grantable};
+use crate::api::{Grant, Lease, Slots};
+use crate::engine::Client;
+use crate::ground::Error;
+
+/// The capacity of a shared lock without a limit, and the largest that a lock can have.
+pub const UNLIMITED: u64 = 1 << 63;
+/// Most bytes of a host name and of a default label; the cluster takes both at this length.
+const DEFAULT_BYTES_MAX: usize = 255;
+
+/// What a lease asks for.
+#[derive(Debug, Clone)]
+pub(super) struct LockRequest {
+    pub(super) name: String,
+    pub(super) slots: Slots,
+    pub(super) capacity: Option<u64>,
+    pub(super) share: Option<Share>,
+    /// `None`: the name of the program.
+    pub(super) label: Option<String>,
+    /// The lost lease under which the wait began; 0 if there is none.
+    pub(super) first_lease: u64,
+}
+
+/// How many units of a lock a holder takes.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Share {
+    All,
+    Units(u64),
+}
+
+impl LockRequest {
+    pub(super) fn new(name: &str, slots: &Slots) -> LockRequest {
+        let (name, slots) = (name.to_owned(), slots.clone());
+        LockRequest { name, slots, capacity: None, share: None, label: None, first_lease: 0 }
+    }
+
+    /// Asks for the lock. If it is not free, the lease is in line afterwards if it `waits`.
+    pub(super) async fn acquire(
+        &self,
+        client: &Client,
+        lease: u64,
+        waits: bool,
+    ) -> Result<Asked<Grant>, Error> {
+        use proto::acquire_response::Outcome;
+        let units = self.units();
+        let (slots, slot_names) = match &self.slots {
+            // Older nodes ignore the capacity. They refuse this, instead of granting an exclusive lock.
+            _ if units.is_some() => (0, Vec::new()),
+            Slots::Count(count) => (*count, Vec::new()),
+            Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
+        };
+        let (capacity, weight) = units.unzip();
+        let request = proto::AcquireRequest {
+            context: None,
+            namespace: client.namespace().to_owned(),
+            name: self.name.clone(),
+            lease_id: lease,
+            first_lease_id: self.first_lease,
+            slots: Some(slots),
+            slot_names,
+            only_free: !waits,
+            capacity,
+            weight,
+            requester: Some(self.requester()),
+        };
+        let response = match client.write(request).await {
+            Err(error) if units.is_some() => return Err(explain_old_node(error)),
+            response => response?,
+        };
+        match (response.outcome, &response.header) {
+            (Some(Outcome::Granted(proto::LockGranted { token, slot })), _) => {
+                Ok(Asked::Granted(Grant { token, slot }))
+            }
+            (Some(Outcome::Waiting(_) | Outcome::Taken(_)), Some(header)) => {
+                Ok(Asked::NotYet { revision: header.revision })
+            }
+            (None, _) | (_, None) => Err(Error::malformed("Acquire", response.header.as_ref())),
+        }
+    }
+
+    /// The capacity and the weight; `None` for a request of a slot, which is exclusive if there is only one.
+    fn units(&self) -> Option<(u64, u64)> {
+        match (self.capacity, self.share) {
+            (None, None | Some(Share::All)) => None,
+            (capacity, Some(Share::Units(weight))) => Some((capacity.unwrap_or(UNLIMITED), weight)),
+            (Some(capacity), Some(Share::All)) => Some((capacity, capacity)),
+            (Some(capacity), None) => Some((capacity, 1)),
+        }
+    }
+
+    /// Refuses slots together with a share of the lock, which a request cannot express.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        if self.slots == Slots::Count(1) || (self.capacity.is_none() && self.share.is_none()) {
+            return Ok(());
+        }
+        Err(Error::Refused {
+            reason: "BAD_REQUEST".to_owned(),
+            code: Code::InvalidArgument,
+            message: format!(
+                "lock {} has slots, so it cannot be shared, exclusive or weighted; use a capacity instead",
+                self.name
+            ),
+            fields: BTreeMap::new(),
+            header: None,
+        })
+    }
+
+    fn requester(&self) -> proto::Requester {
+        let program = || {
+            let path = std::env::args_os().next().unwrap_or_default();
+            cut(&Path::new(&path).file_name().unwrap_or_default().to_string_lossy())
+        };
+        proto::Requester {
+            host: cut(&rustix::system::uname().nodename().to_string_lossy()),
+            pid: std::process::id(),
+            label: self.label.clone().unwrap_or_else(program),
+        }
+    }
+}
+
+impl Grantable for LockRequest {
+    type Grant = Grant;
+
+    fn filter(&self, lease: &Lease) -> What {
+        What::Locks(proto::LockFilter { name: self.name.clone(), lease_id: lease.id })
+    }
+
+    fn is_grant(&self, lease: &Lease, event: &Event) -> bool {
+        // Older nodes send the grants to all leases.
+        matches!(event, Event::LockChanged(changed) if changed.lease_id == lease.id)
+    }
+
+    fn grant_in(event: &Event) -> Option<Grant> {
+        let Event::LockChanged(changed) = event else { return None };
+        Some(Grant { token: changed.token, slot: changed.slot })
+    }
+
+    async fn ask(&self, client: &Client, lease: u64) -> Result<Asked<Grant>, Error> {
+        self.acquire(client, lease, true).await
+    }
+
+    async fn leave(&self, client: &Client, lease: u64) -> Result<(), Error> {
+        let locks = client.locks();
+        let (namespace, name, lease_id) = (client.namespace().to_owned(), self.name.clone(), lease);
+        let request = proto::StopWaitingRequest { context: None, namespace, name, lease_id };
+        if !client.write(request).await?.waited
+            && let Some(found) = locks.get(&self.name).await?
+            && let Some(holder) = found.holders.iter().find(|holder| holder.lease == lease)
+        {
+            locks.release(&self.name, holder.grant.token).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Turns an older node's refusal of a capacity into the one that a newer node gives during an upgrade.
+fn explain_old_node(error: Error) -> Error {
+    let is_about_slots = matches!(&error, Error::Refused { reason, fields, .. }
+        if reason == "OUT_OF_BOUNDS" && fields.get("field").is_some_and(|field| field == "slots"));
+    if !is_about_slots {
+        return error;
+    }
+    Error::Refused {
+        reason: "UPGRADE_PENDING".to_owned(),
+        code: Code::FailedPrecondition,
+        message: "a node runs a release without shared and weighted locks; upgrade all nodes"
+            .to_owned(),
+        fields: BTreeMap::new(),
+        header: error.into_header(),
+    }
+}
+
+/// The start of a text, as far as the cluster takes it.
+fn cut(text: &str) -> String {
+    text[..text.floor_char_boundary(DEFAULT_BYTES_MAX)].to_owned()
+}

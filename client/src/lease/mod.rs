@@ -1,0 +1,26 @@
+//! Rights that end unless they are renewed: leases, the claims and locks under them, and the right to create.
+//!
+//! - A lease: `holder` is its handle, `renewal` renews it, and `expiry` counts its time. `attach` keeps a lease
+//!   with a grace on a connection, and `closing` ends one in the background. `queue` waits under a lease for a
+//!   `claim` or a `lock_request`.
+//! - A lock with its own lease: `named_lock` asks for it, and `held_lock` holds it.
+//! - `exclusive` creates a value with a callback that runs in one place at a time.
+
+mod attach;
+mod claim;
+mod closing;
+mod exclusive;
+mod expiry;
+mod held_lock;
+mod holder;
+mod lock_request;
+mod named_lock;
+mod queue;
+mod renewal;
+
+pub use exclusive::{Creator, ExclusiveError, ExclusiveOptions};
+pub use expiry::Loss;
+pub use held_lock::HeldLock;
+pub use holder::{LeaseHolder, Opened};
+pub use lock_request::UNLIMITED;
+pub use named_lock::NamedLock;

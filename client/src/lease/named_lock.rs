@@ -1,0 +1,219 @@
+//! Holding a lock by name.
+//!
+//! The model: each hold has its own lease. It asks once, and if the lock is taken, waits for the event of its
+//! grant (`queue`). A waiter that loses its lease opens another one and returns to its place in the queue.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::FusedFuture;
+
+use super::held_lock::{HeldLock, LockLease};
+use super::holder::LeaseHolder;
+use super::lock_request::{LockRequest, Share};
+use super::queue::Asked;
+use super::renewal::pause;
+use crate::api::{LockOptions, Locks};
+use crate::engine::Client;
+use crate::ground::Error;
+
+/// A lock, and how to hold it; see [`Locks::lock`]. It can be held again and again, and by
+/// several tasks, which then wait for each other as programs do. It is not reentrant.
+///
+/// ```no_run
+/// # async fn example(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
+/// let memory = client.locks().lock("memory").capacity(64).weight(16).label("link");
+/// let held = memory.hold().await?;
+/// // Work with 16 of the 64 units.
+/// held.release().await
+/// # }
+/// ```
+///
+/// The order of the calls that set it up does not matter, except that the last of [`NamedLock::shared`],
+/// [`NamedLock::weight`] and [`NamedLock::exclusive`] counts.
+#[derive(Debug, Clone)]
+#[must_use = "it does nothing until it is held"]
+pub struct NamedLock {
+    client: Client,
+    request: LockRequest,
+    ttl: Duration,
+    grace: Duration,
+}
+
+impl Locks {
+    /// Returns a lock to hold, any number of times: exclusively and with a ttl of 10 s, unless it is set up
+    /// otherwise. Does no IO.
+    pub fn lock(&self, name: &str) -> NamedLock {
+        let LockOptions { slots, ttl, grace } = LockOptions::default();
+        NamedLock {
+            client: self.client.clone(),
+            request: LockRequest::new(name, &slots),
+            ttl,
+            grace,
+        }
+    }
+
+    /// Holds a lock once; see [`NamedLock::hold`].
+    ///
+    /// # Errors
+    /// As [`NamedLock::hold`].
+    pub async fn hold(&self, name: &str, options: &LockOptions) -> Result<HeldLock, Error> {
+        self.lock(name).options(options).hold().await
+    }
+
+    /// Holds a lock once, if it is free within `wait`; see [`NamedLock::try_hold`].
+    ///
+    /// # Errors
+    /// As [`NamedLock::hold`].
+    pub async fn try_hold(
+        &self,
+        name: &str,
+        options: &LockOptions,
+        wait: Duration,
+    ) -> Result<Option<HeldLock>, Error> {
+        self.lock(name).options(options).try_hold(wait).await
+    }
+
+    /// Holds a lock once, if it is free before `give_up` completes; see [`NamedLock::hold_unless`].
+    ///
+    /// # Errors
+    /// As [`NamedLock::hold`].
+    pub async fn hold_unless(
+        &self,
+        name: &str,
+        options: &LockOptions,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Option<HeldLock>, Error> {
+        self.lock(name).options(options).hold_unless(give_up).await
+    }
+}
+
+impl NamedLock {
+    /// Sets the slots, the ttl and the grace. Several slots do not go with a capacity or a weight.
+    pub fn options(mut self, options: &LockOptions) -> NamedLock {
+        self.request.slots = options.slots.clone();
+        NamedLock { ttl: options.ttl, grace: options.grace, ..self }
+    }
+
+    /// Shares the lock with other shared holders, as a reader does: the same as a weight of 1.
+    pub fn shared(self) -> NamedLock {
+        self.weight(1)
+    }
+
+    /// Takes all units of the lock. This is the default for a lock without a capacity, and it waits for shared
+    /// holders whatever capacity they have named.
+    pub fn exclusive(mut self) -> NamedLock {
+        self.request.share = Some(Share::All);
+        self
+    }
+
+    /// Takes so many units of the lock, from 1 to its capacity, which is [`UNLIMITED`](crate::UNLIMITED) unless it is set.
+    pub fn weight(mut self, weight: u64) -> NamedLock {
+        self.request.share = Some(Share::Units(weight));
+        self
+    }
+
+    /// Sets the number of units of the lock, from 1 to [`UNLIMITED`](crate::UNLIMITED); a holder takes one unless it says
+    /// otherwise. All who name a capacity at the same time must name the same.
+    pub fn capacity(mut self, capacity: u64) -> NamedLock {
+        self.request.capacity = Some(capacity);
+        self
+    }
+
+    /// Sets the text that others see beside this host and process, up to 256 bytes. The default is the name of
+    /// the program, without its arguments.
+    pub fn label(mut self, label: &str) -> NamedLock {
+        self.request.label = Some(label.to_owned());
+        self
+    }
+
+    /// The name of the lock.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.request.name
+    }
+
+    /// Waits until the lock is free, first come, first served, and holds it. Dropping the future leaves the
+    /// line.
+    ///
+    /// # Errors
+    /// As for any write. Refused as `OTHER_SLOTS` while the lock is in use with other slots or another
+    /// capacity, as `TOO_MANY_AT_LOCK`, or as `UPGRADE_PENDING` for a capacity or a weight while a node runs a
+    /// release without them.
+    pub async fn hold(&self) -> Result<HeldLock, Error> {
+        let held = self.hold_unless(std::future::pending()).await?;
+        Ok(held.expect("the wait has no end"))
+    }
+
+    /// As [`NamedLock::hold`], but waits for so long at most; it only asks once if `wait` is zero. Returns `None`
+    /// if the lock was not free within that time.
+    ///
+    /// # Errors
+    /// As [`NamedLock::hold`].
+    pub async fn try_hold(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
+        match wait.is_zero() {
+            true => self.hold_unless(std::future::ready(())).await,
+            false => self.hold_unless(tokio::time::sleep(wait)).await,
+        }
+    }
+
+    /// As [`NamedLock::hold`], but stops waiting when `give_up` completes. It then leaves the line and returns
+    /// `None`. A lock that is free at once is granted in any case.
+    ///
+    /// # Errors
+    /// As [`NamedLock::hold`].
+    pub async fn hold_unless(
+        &self,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Option<HeldLock>, Error> {
+        self.request.check()?;
+        let (mut give_up, mut first_lease) = (pin!(give_up.fuse()), None);
+        loop {
+            let error = match self.attempt(&mut give_up, &mut first_lease).await {
+                // Cut off or suspended for longer than the ttl: back to its place in line, once a node answers.
+                Err(error) if first_lease.is_some() && !matches!(error, Error::Refused { .. }) => {
+                    error
+                }
+                result => return result,
+            };
+            if give_up.is_terminated()
+                || tokio::time::timeout(pause(self.ttl), &mut give_up).await.is_ok()
+            {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Waits for the lock under one lease.
+    async fn attempt(
+        &self,
+        give_up: &mut (impl Future<Output = ()> + Unpin),
+        first_lease: &mut Option<u64>,
+    ) -> Result<Option<HeldLock>, Error> {
+        let lease = LeaseHolder::open_for_locks(&self.client, self.ttl, self.grace).await?;
+        let lease = LockLease::new(lease);
+        let request = LockRequest { first_lease: first_lease.unwrap_or(0), ..self.request.clone() };
+        let waits = (&mut *give_up).now_or_never().is_none();
+        let grant = match lease.holder().ask(&request, waits).await {
+            Ok(Asked::NotYet { revision }) if waits => {
+                first_lease.get_or_insert(lease.holder().lease().id);
+                tokio::select! {
+                    biased;
+                    () = give_up => Ok(None),
+                    granted = lease.holder().await_grant(&request, revision) => granted.map(Some),
+                }
+            }
+            asked => asked.map(Asked::granted),
+        };
+        if let Ok(Some(grant)) = grant {
+            return Ok(Some(HeldLock::new(self.name(), grant, lease)));
+        }
+        // After other errors the cluster may be away, so the lease is closed in the background.
+        if matches!(grant, Ok(None) | Err(Error::Refused { .. })) {
+            // If that fails, the lease ends when its ttl has passed.
+            let _ = lease.close().await;
+        }
+        grant.map(|_| None)
+    }
+}
