@@ -1,81 +1,55 @@
-//! `holdfast`: the one binary, for people and scripts.
+//! The `holdfast` command.
 //!
-//! `args` the command line · `codes` exit codes and error codes · `errors` and `output` what is
-//! printed · `runbook` what is known about each error · `endpoints`, `credential`, `reach`, `connect` and `probe`
-//! reaching a cluster · `status` the verdict over it · `plugin` what Buildbot's masters tell operators ·
-//! `commands` the nouns · `export_file` rows as a
-//! file · `value_file` values that people write down · `input`, `lines` and `destination` the files that
-//! users name · `escape` and `shell` names that others chose, to show and to copy ·
-//! `serve`, `settings`, `addresses`, `config_file`, `home`, `log` and `memory` one node · `local` a cluster
-//! on this machine · `ui` its status page in a browser · `bench` how fast one is · `demo` all of it in ten seconds.
+//! # Rooms
 //!
-//! Invariants: stdout carries the answer and stderr everything else; every error has a code, the
-//! code has a section of the runbook and decides the exit code; an answer that is no exits with 1.
+//! Each room imports only those below it, which `cluster-tests/tests/imports.rs` checks.
+//!
+//! 1. `args`: the list of commands, parsing, help and completions
+//! 2. `commands`: the flags and the code of each noun
+//! 3. `serve`, `playground`: one node with its settings and its log; the local cluster, the benchmark and the demo
+//! 4. `cluster`: finding a cluster, calling it and judging its health, with the flags for that
+//! 5. `files`: files that the user names, and the export format
+//! 6. `output`: answers, errors, exit codes and the runbook
+//! 7. `words`: names and durations as users type and read them
+//!
+//! # Invariants
+//!
+//! - Stdout carries the answer, and stderr everything else.
+//! - Every error has a code, which names a section of the runbook and decides the exit code.
+//! - A negative answer exits with 1.
 #![forbid(unsafe_code)]
 
-mod addresses;
 mod args;
-mod bench;
-mod cgroup;
-mod codes;
+mod cluster;
 mod commands;
-mod config_file;
-mod connect;
-mod credential;
-mod demo;
-mod destination;
-mod endpoints;
-mod errors;
-mod escape;
-mod export_file;
-mod home;
-mod input;
-mod lines;
-mod local;
-mod log;
-mod memory;
-mod names;
+mod files;
 mod output;
-mod plugin;
-mod probe;
-mod progress;
-mod reach;
-mod roles;
-mod runbook;
-mod scratch;
+mod playground;
 mod serve;
-mod settings;
-mod shell;
-mod status;
-#[cfg(test)]
-mod testing;
-mod ui;
-mod units;
-mod usage;
-mod value_file;
+mod words;
 
 use std::ffi::OsString;
 use std::panic;
 use std::process::{self, ExitCode};
 
-use args::Command;
-use codes::Exit;
-use errors::Failure;
-use output::{Format, Output};
 use rustix::fs::Mode;
+
+use args::{Command, dispatch, usage};
+use output::{Exit, Failure, Format, Output};
+use serve::log;
 
 fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     let guessed = Output { format: Format::guess(&words) };
     end_on_panic(guessed);
-    let args = match args::parse(words.clone()) {
-        Ok(args) => args,
+    let (args, matches) = match args::parse(words.clone()) {
+        Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(usage::report(&error, words, guessed).number()),
     };
     let output = Output { format: args.output };
     keep_data_private(&args.command);
     keep_exit_codes();
-    let outcome = commands::run(&args.command, output);
+    let outcome = dispatch::run(&args.command, &matches, output);
     let exit = outcome.as_ref().map_or_else(|failure| failure.code.exit(), |exit| *exit);
     log::finish(exit);
     if let Err(failure) = outcome {

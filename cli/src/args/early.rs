@@ -10,10 +10,10 @@ use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
 use super::Args;
 
-/// The command line with the options that may stand before a command, for parsing, help and completions.
+/// The whole command line, including the early options, for parsing, help and completions.
 pub(crate) fn command() -> Command {
     let command = Args::command();
-    // One of the commands that have all of them.
+    // `state` has all of the early options.
     let state = command.find_subcommand("state").expect("state is a command");
     let early: Vec<Arg> = state
         .get_arguments()
@@ -25,14 +25,14 @@ pub(crate) fn command() -> Command {
     command.args(early)
 }
 
-/// Parses a command line; the first word is the program.
-pub(crate) fn parse(words: Vec<OsString>) -> Result<Args, clap::Error> {
-    let mut matches = matches(words)?;
-    Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
+/// Parses a command line, whose first word is the program. The matches say where each value came from.
+pub(crate) fn parse(words: Vec<OsString>) -> Result<(Args, ArgMatches), clap::Error> {
+    let matches = matches(words)?;
+    let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))?;
+    Ok((args, matches))
 }
 
-/// What clap makes of a command line.
-pub(crate) fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     let (words, mut command) = (in_order(words), command());
     if words.iter().any(|word| word == "--") {
         // `lock release -- make` runs a command under the lock "release"; it does not release the lock "make".
@@ -112,7 +112,7 @@ mod tests {
         ] {
             assert_eq!(in_order(words(early)), words(late), "{early}");
         }
-        let parsed = |line| format!("{:?}", parse(words(line)).unwrap());
+        let parsed = |line| format!("{:?}", parse(words(line)).unwrap().0);
         let late = parsed("holdfast members list --endpoints a:1 --timeout 5s -o json");
         assert_eq!(parsed("holdfast --endpoints a:1 -o json --timeout 5s members list"), late);
     }

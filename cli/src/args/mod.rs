@@ -1,58 +1,52 @@
-//! The command line: one definition gives parsing, help and completions.
+//! The top of the command line. One definition gives parsing, help and completions.
 //!
-//! What a flag means stands here; what a command does stands in the module of its name. Durations
-//! carry a unit, nodes are spelt `n2` (or `2`, or `leader` where a leader makes sense), objects
-//! `name` or `class/name`.
+//! The flags of a command are defined beside its code. Durations have a unit. A node is `n2`, `2` or, where that makes
+//! sense, `leader`. An object is `name` or `class/name`.
 
-mod bench;
+pub(crate) mod dispatch;
 mod early;
-mod local;
-mod lock;
-mod nouns;
-mod object;
-mod rescue;
-mod serve;
-mod trust;
-mod ui;
+mod help;
+pub(crate) mod usage;
 
-use std::path::PathBuf;
-use std::time::Duration;
-
-use clap::{Args as ClapArgs, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::codes::EXIT_TABLE;
-use crate::names::LocalName;
+use crate::cluster::ClusterArgs;
+use crate::cluster::local::LocalNameArgs;
+use crate::commands::changesource::ChangesourceArgs;
+use crate::commands::clients::ClientsArgs;
+use crate::commands::config::ConfigArgs;
+use crate::commands::doctor::DOCTOR_EXITS;
+use crate::commands::form::FormArgs;
+use crate::commands::init::InitArgs;
+use crate::commands::join::JoinArgs;
+use crate::commands::lock::LockArgs;
+use crate::commands::lock::guard::{GuardArgs, GuardedArgs};
+use crate::commands::master::MasterArgs;
+use crate::commands::members::MembersArgs;
+use crate::commands::object::ObjectArgs;
+use crate::commands::recovery::backup::BackupArgs;
+use crate::commands::recovery::recover::RecoverArgs;
+use crate::commands::recovery::restore::RestoreArgs;
+use crate::commands::state::StateArgs;
+use crate::commands::status::StatusArgs;
+use crate::commands::stm::StmArgs;
+use crate::commands::trust::TrustArgs;
+use crate::commands::ui::UiArgs;
+use crate::commands::watch::WatchArgs;
 use crate::output::Format;
-use crate::units::parse_duration;
-pub(crate) use bench::{BenchArgs, Workload};
-pub(crate) use early::{command, in_order, matches, parse};
-pub(crate) use local::{
-    DemoArgs, DownArgs, LocalArgs, LocalVerb, LogsArgs, NetworkArgs, StandInArgs, UpArgs,
-};
-pub(crate) use lock::{GuardArgs, GuardedArgs, LockArgs, LockVerb, PeriodLength};
-pub(crate) use nouns::{
-    ChangesourceArgs, ChangesourceVerb, CodecName, ExclusiveArgs, GroupVerb, MasterArgs,
-    MasterVerb, MembersArgs, MembersVerb, StateArgs, StateVerb, StatusArgs, StmArgs, StmVerb,
-    WatchArgs,
-};
-pub(crate) use object::{AboutArgs, Entry as MetadataEntry, ObjectArgs, ObjectVerb};
-pub(crate) use rescue::{BackupArgs, RecoverArgs, RestoreArgs};
-pub(crate) use serve::{ConfigArgs, ConfigVerb, FormArgs, ServeArgs};
-pub(crate) use trust::{
-    ClientsArgs, ClientsVerb, CredentialFormat, InitArgs, JoinArgs, NewClient, RoleName, TrustArgs,
-    TrustVerb,
-};
-pub(crate) use ui::UiArgs;
+use crate::output::codes::EXIT_TABLE;
+use crate::playground::bench::BenchArgs;
+use crate::playground::demo::DemoArgs;
+use crate::playground::local::LocalArgs;
+use crate::playground::local::down::DownArgs;
+use crate::playground::local::failover::StandInArgs;
+use crate::playground::local::logs::LogsArgs;
+use crate::playground::local::network::process::NetworkArgs;
+use crate::playground::local::up::UpArgs;
+use crate::serve::ServeArgs;
 
-/// How long a command tries if it is not told.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-const DOCTOR_EXITS: &str = "\
-Exit codes:
-  0    healthy, and no check warns
-  1    healthy, but a check warns
-  Otherwise as holdfast status: 6 degraded, 4 no quorum, 3 no node answered, 8 two clusters";
+pub(crate) use early::parse;
 
 /// Replicated state and exclusive ownership for a handful of machines.
 #[derive(Debug, Parser)]
@@ -62,12 +56,11 @@ pub(crate) struct Args {
     /// How the answer is printed.
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "text")]
     pub(crate) output: Format,
-    /// What to do.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// The verbs and nouns.
+/// All commands, in the order of the help.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a local cluster, new or with its existing data
@@ -154,65 +147,13 @@ pub(crate) enum Command {
     Network(NetworkArgs),
 }
 
-/// Which local cluster.
-#[derive(Debug, Clone, ClapArgs)]
-pub(crate) struct LocalNameArgs {
-    /// Name of the local cluster
-    #[arg(id = "local_name", long = "name", value_name = "NAME", global = true)]
-    #[arg(env = "HOLDFAST_NAME", default_value = "default")]
-    pub(crate) name: LocalName,
-}
-
-/// Which cluster to talk to, and how long.
-#[derive(Debug, Clone, Default, ClapArgs)]
-pub(crate) struct ClusterArgs {
-    /// Client endpoints of the cluster [env: HOLDFAST_ENDPOINTS] [default: those of the credential,
-    /// the local cluster, or 127.0.0.1:7480]
-    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,…")]
-    pub(crate) endpoints: Vec<String>,
-    /// Use the local cluster of this name [env: HOLDFAST_NAME]
-    #[arg(id = "local_name", long = "name", value_name = "NAME", global = true)]
-    pub(crate) name: Option<LocalName>,
-    /// Credential file of a secured cluster; - reads stdin [env: HOLDFAST_CREDENTIAL]
-    #[arg(long, global = true, value_name = "FILE", conflicts_with = "local_name")]
-    pub(crate) credential: Option<PathBuf>,
-}
-
-/// How long a call may take, and in which namespace it works.
-#[derive(Debug, Clone, ClapArgs)]
-pub(crate) struct CallArgs {
-    /// Which cluster.
-    #[command(flatten)]
-    pub(crate) cluster: ClusterArgs,
-    /// How long to try [default: 10s, but 500ms if nothing listens at any endpoint]
-    #[arg(long, global = true, env = "HOLDFAST_TIMEOUT", value_parser = parse_duration)]
-    pub(crate) timeout: Option<Duration>,
-    /// Namespace [default: the only one of the credential, else default]
-    #[arg(long, global = true, env = "HOLDFAST_NAMESPACE", default_value = "")]
-    #[arg(hide_default_value = true)]
-    pub(crate) namespace: String,
-}
-
-impl CallArgs {
-    /// How long a call may take.
-    pub(crate) fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(TIMEOUT)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    //! The command line parses as the documentation spells it.
+    //! The command lines of the documentation parse.
     use super::*;
 
     fn parse(line: &str) -> Result<Args, clap::Error> {
         Args::try_parse_from(line.split(' '))
-    }
-
-    #[test]
-    fn clap_finds_no_contradiction() {
-        use clap::CommandFactory as _;
-        Args::command().debug_assert();
     }
 
     #[test]

@@ -2,28 +2,42 @@
 //! and where each setting comes from.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 
-use clap::ArgMatches;
 use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Subcommand};
 use holdfast_node::config::Config;
 use serde_json::{Value, json};
 
-use crate::addresses;
-use crate::args::{self, ConfigArgs, ConfigVerb, ServeArgs};
-use crate::codes::Exit;
-use crate::config_file;
-use crate::errors::{Failure, Outcome};
-use crate::output::{Output, print_line};
-use crate::serve::settle;
-use crate::settings::{self, SETTINGS, Setting};
+use crate::output::{Exit, Failure, Outcome, Output, one_line, print_line};
+use crate::serve::settings::{self, SETTINGS, Setting};
+use crate::serve::{ServeArgs, addresses, config_file, settle};
+
+#[derive(Debug, Args)]
+pub(crate) struct ConfigArgs {
+    #[command(subcommand)]
+    pub(crate) verb: ConfigVerb,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigVerb {
+    /// Print the settings of a node; takes the flags of serve
+    Show {
+        /// Also print the origin of each setting: flag, environment, file or default
+        #[arg(long)]
+        origin: bool,
+        #[command(flatten)]
+        serve: Box<ServeArgs>,
+    },
+    /// Print a commented configuration file with all settings
+    Example,
+}
 
 /// Carries out `holdfast config …`.
-pub(crate) fn run(args: &ConfigArgs, output: Output) -> Outcome<Exit> {
+pub(crate) fn run(args: &ConfigArgs, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     match &args.verb {
         ConfigVerb::Example => settings::example().trim_end().lines().for_each(print_line),
         ConfigVerb::Show { serve, origin } => {
-            let shown = shown(serve, std::env::args_os().collect())?;
+            let shown = shown(serve, matches)?;
             let lines: Vec<String> = shown.iter().map(|line| line.text(*origin)).collect();
             output.answer_verbatim(&lines.join("\n"), || {
                 json!({
@@ -59,13 +73,11 @@ struct Shown {
 }
 
 /// All settings of a node that is started with these flags.
-fn shown(serve: &ServeArgs, words: Vec<OsString>) -> Outcome<Vec<Shown>> {
+fn shown(serve: &ServeArgs, matches: &ArgMatches) -> Outcome<Vec<Shown>> {
     let file = config_file::of(serve.config.as_deref())?;
     let file_keys = file.keys();
     let config = settle(serve, file)?;
-    // The same words have been parsed before; only clap knows from where each value came.
-    let matches = args::matches(words)
-        .map_err(|error| Failure::bug(format!("the command line does not parse: {error}")))?;
+    // Only the matches know where each value came from.
     let matches = matches.subcommand().and_then(|(_, config)| config.subcommand());
     let (_, matches) = matches.ok_or_else(|| Failure::bug("config show is no subcommand"))?;
     let path = serve.config.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
@@ -141,7 +153,7 @@ impl Origin {
         match self {
             Self::Flag => "flag".to_owned(),
             Self::Environment(variable) => format!("environment, {variable}"),
-            Self::File(path) => format!("file, {}", crate::escape::one_line(path)),
+            Self::File(path) => format!("file, {}", one_line(path)),
             Self::Follows(key) => format!("default, the host of {key}"),
             Self::Default => "default".to_owned(),
         }
@@ -151,14 +163,17 @@ impl Origin {
 #[cfg(test)]
 mod tests {
     //! Where settings are said to come from, and that what is shown is a file again.
+    use std::ffi::OsString;
+
     use super::*;
+    use crate::args;
 
     fn shown_for(line: &str) -> Vec<Shown> {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let args = args::parse(words.clone()).unwrap();
+        let (args, matches) = args::parse(words).unwrap();
         let args::Command::Config(config) = args.command else { panic!("{line}") };
         let ConfigVerb::Show { serve, .. } = config.verb else { panic!("{line}") };
-        shown(&serve, words).unwrap()
+        shown(&serve, &matches).unwrap()
     }
 
     fn origin(shown: &[Shown], key: &str) -> Origin {

@@ -1,18 +1,27 @@
 //! `holdfast form`: a new cluster of one node, written into an empty directory. Nothing is started.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Args;
 use holdfast_node::Formed;
 use serde_json::json;
 
-use crate::args::{FormArgs, ServeArgs};
-use crate::codes::Exit;
-use crate::config_file;
-use crate::errors::Outcome;
-use crate::names::node_name;
-use crate::output::Output;
-use crate::serve::{failure, settle};
-use crate::shell;
+use crate::output::{Exit, Outcome, Output, shell};
+use crate::serve::{ServeArgs, config_file, settle};
+use crate::words::node_name;
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct FormArgs {
+    /// Configuration file (TOML) that the node will start with
+    #[arg(long, env = "HOLDFAST_CONFIG", value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Data directory of the node, empty; created if it does not exist
+    #[arg(long, env = "HOLDFAST_DATA_DIR", value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Id of the node [default: 1]
+    #[arg(long, env = "HOLDFAST_NODE_ID", value_name = "N")]
+    pub(crate) node_id: Option<u64>,
+}
 
 /// Carries out `holdfast form`.
 pub(crate) fn run(args: &FormArgs, output: Output) -> Outcome<Exit> {
@@ -23,8 +32,7 @@ pub(crate) fn run(args: &FormArgs, output: Output) -> Outcome<Exit> {
         ..ServeArgs::default()
     };
     let config = settle(&serve, file)?;
-    let formed =
-        holdfast_node::form(&config.data_dir, config.node_id).map_err(|error| failure(&error))?;
+    let formed = holdfast_node::form(&config.data_dir, config.node_id)?;
     output.answer_lines(text(&formed, args.config.as_deref()).lines(), || {
         json!({
             "schema": "holdfast.form/v1",

@@ -4,23 +4,30 @@
 
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use holdfast_client::{ClientConfig, Error};
 use holdfast_proto::v1::InitResponse;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::args::InitArgs;
-use crate::codes::{Code, Exit};
-use crate::errors::{Failure, Outcome};
-use crate::output::Output;
-use crate::progress::Progress;
-use crate::units::human;
-use crate::{connect, credential, endpoints, roles};
+use crate::cluster::{ClusterArgs, connect, credential, endpoints};
+use crate::output::{Code, Exit, Failure, Outcome, Output, Progress};
+use crate::words::{counted, human, parse_duration};
 
 /// How long one attempt may take. A node waits 5 s for another one that is silent.
 const ATTEMPT_MAX: Duration = Duration::from_secs(12);
 /// Pause between two attempts, and between two looks at the members.
 const PAUSE: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// Any of the nodes, and the credential that was written with their seed.
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+    /// How long to wait for the nodes
+    #[arg(long, env = "HOLDFAST_TIMEOUT", default_value = "60s", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+}
 
 pub(crate) async fn run(args: &InitArgs, output: Output) -> Outcome<Exit> {
     let (began, endpoints) = (Instant::now(), endpoints::resolve(&args.cluster)?);
@@ -43,7 +50,7 @@ pub(crate) async fn run(args: &InitArgs, output: Output) -> Outcome<Exit> {
         // The nodes get some time to join, even if the last of them has only just started.
         let deadline = (began + args.timeout).max(Instant::now() + ATTEMPT_MAX);
         await_voters(&endpoints, &cluster_id, &founded, deadline).await?;
-        let (nodes, took) = (roles::counted(founded.len(), "node"), human(began.elapsed()));
+        let (nodes, took) = (counted(founded.len(), "node"), human(began.elapsed()));
         format!("Founded cluster {cluster_id} with {nodes} in {took}.")
     };
     drop(waiting);

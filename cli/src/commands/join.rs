@@ -4,17 +4,28 @@ use std::io::{self, BufReader, Read as _, Seek as _, Write as _};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::os::unix::process::CommandExt as _;
 
+use clap::Args;
 use holdfast_node::config::CLIENT_PORT;
 use holdfast_node::{Access, Protection, own_ip};
 use holdfast_proto::secrets::{JoinLine, TEXT_BYTES_MAX};
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use crate::args::JoinArgs;
-use crate::codes::{Code, Exit};
-use crate::errors::{Failure, Outcome};
-use crate::input::Input;
-use crate::lines::Lines;
-use crate::{config_file, serve};
+use crate::files::Input;
+use crate::files::lines::Lines;
+use crate::output::{Code, Exit, Failure, Outcome};
+use crate::serve::{self, ServeArgs, config_file};
+
+#[derive(Debug, Args)]
+pub(crate) struct JoinArgs {
+    /// The word hfj1_… that holdfast members invite printed, or - to read it from standard input
+    #[arg(conflicts_with_all = ["form", "insecure_network"])]
+    pub(crate) line: String,
+    /// Exit when the cluster has accepted the node; a service then starts it with holdfast serve
+    #[arg(long)]
+    pub(crate) no_start: bool,
+    #[command(flatten)]
+    pub(crate) serve: ServeArgs,
+}
 
 pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
     let bad = |what: &str| {

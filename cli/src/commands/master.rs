@@ -1,18 +1,47 @@
 //! `holdfast master`: who is alive, what they own, and declaring one dead.
 
+use clap::{Args, Subcommand};
 use holdfast_client::{ChangeSource, Master};
 use serde_json::{Value, json};
 
-use crate::args::{MasterArgs, MasterVerb};
-use crate::codes::{Code, Exit};
-use crate::commands::changesource::{hold, source_json};
-use crate::connect::Connection;
-use crate::errors::{Failure, Outcome};
-use crate::escape::one_line;
-use crate::output::{Output, table};
-use crate::plugin::{self, MasterReport};
-use crate::roles::counted;
-use crate::units::{clock_time, human, millis};
+use super::changesource::claim::{hold, source_json};
+use crate::cluster::plugin::{self, MasterReport};
+use crate::cluster::{CallArgs, Connection};
+use crate::output::{Code, Exit, Failure, Outcome, Output, one_line, table};
+use crate::words::{clock_time, counted, human, millis};
+
+#[derive(Debug, Args)]
+pub(crate) struct MasterArgs {
+    #[command(flatten)]
+    pub(crate) call: CallArgs,
+    #[command(subcommand)]
+    pub(crate) verb: MasterVerb,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MasterVerb {
+    /// List the masters, with the layout, schedulers and last take-over of Buildbot masters
+    #[command(visible_alias = "ls")]
+    List {
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// Show a master and its change sources
+    #[command(visible_alias = "get")]
+    Show {
+        /// Its name
+        name: String,
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// End the lease of a master and free its change sources at once
+    Expire {
+        /// Its name
+        name: String,
+    },
+}
 
 /// Carries out `holdfast master …`.
 pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
@@ -153,8 +182,9 @@ fn master_json(master: &Master, report: &MasterReport) -> Value {
 #[cfg(test)]
 mod tests {
     //! What is said of a master.
-    use super::*;
     use std::time::Duration;
+
+    use super::*;
 
     fn master(lease: Option<u64>, active: bool) -> Master {
         Master {

@@ -1,117 +1,20 @@
-//! What each command runs, and one file for each noun and verb that talks to a cluster.
+//! The commands that work with a cluster or its data. Each module has the flags and the code of one noun.
 
-pub(crate) mod backup;
-mod buildbot_sql;
 pub(crate) mod changesource;
 pub(crate) mod clients;
 pub(crate) mod config;
-mod doctor;
-mod exclusive;
+pub(crate) mod doctor;
 pub(crate) mod form;
-mod group;
-mod hand_over;
-pub(crate) mod help;
-mod init;
-pub(crate) mod invite;
+pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod lock;
 pub(crate) mod master;
 pub(crate) mod members;
 pub(crate) mod object;
-pub(crate) mod recover;
-pub(crate) mod restore;
-mod seed;
+pub(crate) mod recovery;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod stm;
-mod transfer;
 pub(crate) mod trust;
+pub(crate) mod ui;
 pub(crate) mod watch;
-
-use std::pin::Pin;
-
-use tokio::runtime::Builder;
-
-use crate::args::{Command, UpArgs};
-use crate::codes::Exit;
-use crate::errors::{Failure, Outcome};
-use crate::local::places::Places;
-use crate::local::state_file::Links;
-use crate::local::{self, down, failover, logs, network, ps, up};
-use crate::output::Output;
-use crate::{bench, demo, serve};
-
-/// Carries out a command.
-pub(crate) fn run(command: &Command, output: Output) -> Outcome<Exit> {
-    let done = |()| Exit::Done;
-    match command {
-        // A node brings a runtime of its own.
-        Command::Serve(args) => serve::run(args, output),
-        Command::Join(args) => join::run(args),
-        Command::Form(args) => form::run(args, output),
-        Command::Config(args) => config::run(args, output),
-        Command::Completions { shell } => Ok(help::completions(*shell, output)),
-        Command::Help { topic } => help::help(topic, output),
-        Command::Version => Ok(help::version(output)),
-        Command::Guarded(args) => lock::guard::become_command(args),
-        // Many clients in one process: all processors are theirs.
-        Command::Bench(args) => wait_on(Builder::new_multi_thread(), bench::run(args, output)),
-        Command::Up(args) => wait(bring_up(args, output)).map(done),
-        Command::Down(args) => {
-            wait(down::run(&Places::of(&args.local.name)?, args.purge, output)).map(done)
-        }
-        Command::Ps(args) => wait(ps::run(&Places::of(&args.name)?, output)).map(done),
-        Command::Logs(args) => {
-            let places = Places::of(&args.local.name)?;
-            wait(logs::run(&places, args.node, args.follow, output)).map(done)
-        }
-        Command::Local(args) => wait(local::run(args, output)),
-        Command::Demo(args) => wait(demo::run(args, output)),
-        Command::Init(args) => wait(init::run(args, output)),
-        Command::Status(args) => wait(status::run(args, output)),
-        Command::Ui(args) => wait(crate::ui::run(args, output)),
-        Command::Doctor(args) => wait(doctor::run(args, output)),
-        Command::Members(args) => wait(members::run(args, output)),
-        Command::Clients(args) => wait(clients::run(args, output)),
-        Command::Trust(args) => wait(trust::run(args, output)),
-        Command::Backup(args) => wait(backup::run(args, output)),
-        Command::Restore(args) => wait(restore::run(args, output)),
-        Command::Recover(args) => wait(recover::run(args, output)),
-        Command::State(args) => wait(state::run(args, output)),
-        Command::Changesource(args) => wait(changesource::run(args, output)),
-        Command::Lock(args) => wait(lock::run(args, output)),
-        Command::Guard(args) => wait(lock::guard::run(args)),
-        Command::Master(args) => wait(master::run(args, output)),
-        Command::Stm(args) => wait(stm::run(args, output)),
-        Command::Object(args) => wait(object::run(args, output)),
-        Command::Watch(args) => wait(watch::run(args, output)),
-        Command::StandIn(args) => wait(failover::stand_in(args)),
-        Command::Network(args) => wait(network::process::run(args)),
-    }
-}
-
-/// Runs a command on this thread.
-fn wait<T>(command: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    wait_on(Builder::new_current_thread(), command)
-}
-
-fn wait_on<T>(mut runtime: Builder, command: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    let runtime = runtime.enable_all().build();
-    let runtime =
-        runtime.map_err(|error| Failure::bug(format!("cannot start the runtime: {error}")))?;
-    // Behind a pointer, so that the runtime is not compiled again for each command.
-    let command: Pin<Box<dyn Future<Output = Outcome<T>>>> = Box::pin(command);
-    runtime.block_on(command)
-}
-
-async fn bring_up(args: &UpArgs, output: Output) -> Outcome<()> {
-    let wish = up::Wish {
-        nodes: args.nodes,
-        base_port: args.base_port,
-        data_dir: args.data_dir.clone(),
-        links: if args.direct { Links::Direct } else { Links::Network },
-        timeout: args.timeout,
-    };
-    up::up(&Places::of(&args.local.name)?, &wish, output).await?.print(output);
-    Ok(())
-}

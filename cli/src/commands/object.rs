@@ -1,21 +1,115 @@
 //! `holdfast object`: files as stored objects, byte for byte.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
+use clap::{Args, Subcommand};
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Listed, Object, Store as _};
 use serde_json::{Value, json};
 
-use crate::args::{AboutArgs, MetadataEntry, ObjectArgs, ObjectVerb};
-use crate::codes::{Code, Exit};
-use crate::connect::Connection;
-use crate::errors::{Failure, Outcome};
-use crate::input::Input;
-use crate::output::{Format, Output, bytes_json, table};
-use crate::progress::Progress;
+use crate::cluster::{CallArgs, Connection};
+use crate::files::Input;
+use crate::output::{Code, Exit, Failure, Format, Outcome, Output, Progress, bytes_json, table};
 
 /// The largest body, in bytes.
 const BODY_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Debug, Args)]
+pub(crate) struct ObjectArgs {
+    #[command(flatten)]
+    pub(crate) call: CallArgs,
+    #[command(subcommand)]
+    pub(crate) verb: ObjectVerb,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ObjectVerb {
+    /// Save a file as a new object and print its id
+    #[command(visible_alias = "put")]
+    Save {
+        /// The file, at most 64 MiB; - reads stdin
+        file: PathBuf,
+        #[command(flatten)]
+        about: AboutArgs,
+    },
+    /// Write the bytes of an object to stdout; exit 1 if it does not exist
+    #[command(visible_alias = "get")]
+    Load {
+        /// Id of the object
+        id: Id,
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// Replace an object, or one that was removed, by a file
+    Replace {
+        /// Id of the object
+        id: Id,
+        /// The file, at most 64 MiB; - reads stdin
+        file: PathBuf,
+        #[command(flatten)]
+        about: AboutArgs,
+    },
+    /// Remove objects; removing a missing one is no error
+    #[command(visible_aliases = ["rm", "del", "delete"])]
+    Remove {
+        /// Ids of the objects
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<Id>,
+    },
+    /// List the objects
+    #[command(visible_alias = "ls")]
+    List {
+        /// Only objects of this class
+        #[arg(long)]
+        class: Option<String>,
+        /// Only objects with this metadata; repeatable
+        #[arg(long = "meta", value_name = "NAME=VALUE")]
+        metadata: Vec<Entry>,
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+}
+
+impl ObjectVerb {
+    /// Whether `--local` was given.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self, Self::Load { local: true, .. } | Self::List { local: true, .. })
+    }
+}
+
+/// The class and metadata of an object.
+#[derive(Debug, Args)]
+pub(crate) struct AboutArgs {
+    /// Class
+    #[arg(long, default_value = "file")]
+    pub(crate) class: String,
+    /// Metadata to find it by; repeatable
+    #[arg(long = "meta", value_name = "NAME=VALUE")]
+    pub(crate) metadata: Vec<Entry>,
+}
+
+/// A metadata entry, written `NAME=VALUE`. The name ends at the first `=`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) name: String,
+    pub(crate) value: String,
+}
+
+impl FromStr for Entry {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once('=') {
+            Some((name, value)) if !name.is_empty() => {
+                Ok(Self { name: name.to_owned(), value: value.to_owned() })
+            }
+            _ => Err("write metadata as NAME=VALUE".to_owned()),
+        }
+    }
+}
 
 /// Carries out `holdfast object …`.
 pub(crate) async fn run(args: &ObjectArgs, output: Output) -> Outcome<Exit> {
@@ -164,8 +258,8 @@ fn row(listed: &Listed) -> Value {
     })
 }
 
-fn entries(entries: &[MetadataEntry]) -> BTreeMap<String, String> {
-    let pair = |entry: &MetadataEntry| (entry.name.clone(), entry.value.clone());
+fn entries(entries: &[Entry]) -> BTreeMap<String, String> {
+    let pair = |entry: &Entry| (entry.name.clone(), entry.value.clone());
     entries.iter().map(pair).collect()
 }
 

@@ -3,30 +3,39 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use clap::Args;
 use holdfast_client::Error;
 use holdfast_network::Rules;
 use holdfast_proto::v1::Security;
 use serde_json::{Value, json};
 
-use crate::args::StatusArgs;
-use crate::codes::Exit;
-use crate::connect;
-use crate::endpoints;
-use crate::errors::{Failure, Outcome};
-use crate::local::network;
-use crate::local::network::text::condition;
-use crate::output::{Format, Output, print_json, print_line, print_styled};
-use crate::plugin::{self, Report};
-use crate::probe::Probe;
-use crate::status::json::json;
-use crate::status::text::text;
-use crate::status::{Assessment, Verdict, look};
-use crate::units::{clock_time, human};
+use crate::cluster::plugin::{self, Report};
+use crate::cluster::status::json::json;
+use crate::cluster::status::text::text;
+use crate::cluster::status::{Assessment, Verdict, look};
+use crate::cluster::{ClusterArgs, Probe, connect, endpoints};
+use crate::output::{Exit, Failure, Format, Outcome, Output, print_json, print_line, print_styled};
+use crate::playground::local::network;
+use crate::playground::local::network::text::condition;
+use crate::words::{clock_time, human};
 
 /// How often `--watch` looks.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// Moves to the upper left corner and clears the screen (ECMA-48: CUP, ED).
 const CLEAR: &str = "\x1b[H\x1b[2J";
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+    /// Refresh every second
+    #[arg(short, long)]
+    pub(crate) watch: bool,
+    /// Namespace of the Buildbot masters and polls that are shown [default: the only one of the
+    /// credential, else default]
+    #[arg(long, env = "HOLDFAST_NAMESPACE", default_value = "", hide_default_value = true)]
+    pub(crate) namespace: String,
+}
 
 /// Prints the verdict, once or until it is interrupted.
 pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
@@ -177,12 +186,14 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
 #[cfg(test)]
 mod tests {
     //! What a local network adds.
+
     use super::*;
-    use crate::status::testing::Scene;
+    use crate::cluster::status::testing::Scene;
+    use crate::output::Code;
 
     #[test]
     fn a_network_that_is_cut_is_told() {
-        let failure = Failure::new(crate::codes::Code::NoQuorum, "no").cause("n1 is away");
+        let failure = Failure::new(Code::NoQuorum, "no").cause("n1 is away");
         let told = with_condition(failure.clone(), Some("cut: n1 | n2".to_owned()));
         let cause = "n1 is away\nthe local network is not whole: cut: n1 | n2";
         assert_eq!(told.to_json()["cause"], cause);

@@ -9,19 +9,31 @@
 
 use std::collections::HashMap;
 
+use clap::Args;
 use holdfast_client::stm::Key;
 use holdfast_client::{Change, Event, LockChange, WatchFilter, WatchOptions};
 use serde_json::{Value, json};
 
-use crate::args::WatchArgs;
-use crate::codes::{Code, Exit};
-use crate::connect::Connection;
-use crate::errors::{Failure, Outcome};
-use crate::names::ObjectName;
-use crate::output::{Format, Output, bytes_json, bytes_line, print_json, print_line};
+use crate::cluster::{CallArgs, Connection};
+use crate::output::{
+    Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_line, print_json, print_line,
+};
+use crate::words::ObjectName;
 
 /// What the paths of locks begin with.
 const LOCK: &str = "lock/";
+
+#[derive(Debug, Args)]
+pub(crate) struct WatchArgs {
+    #[command(flatten)]
+    pub(crate) call: CallArgs,
+    /// Only paths with this prefix: state/CLASS/OBJECT/KEY, changesource/NAME, master/NAME, stm/KEY, object/ID
+    /// or lock/NAME [default: all but locks]
+    pub(crate) prefix: Option<String>,
+    /// Start at this revision instead of now
+    #[arg(long, value_name = "N")]
+    pub(crate) from_revision: Option<u64>,
+}
 
 /// Carries out `holdfast watch`.
 pub(crate) async fn run(args: &WatchArgs, output: Output) -> Outcome<Exit> {
@@ -260,7 +272,9 @@ fn lock_json(LockChange { name, slot, holder, .. }: &LockChange) -> Value {
 #[cfg(test)]
 mod tests {
     //! What people see and scripts read.
+
     use super::*;
+    use crate::output::one_line;
 
     fn names() -> HashMap<i64, ObjectName> {
         HashMap::from([(1, "demo".parse().expect("a name"))])
@@ -268,7 +282,7 @@ mod tests {
 
     fn lines(event: Event) -> (String, String) {
         let path = path(&event, &names());
-        let shown = crate::escape::one_line(&line(12, &path, &text(&event)));
+        let shown = one_line(&line(12, &path, &text(&event)));
         (shown, row(12, &path, json(&event)).to_string())
     }
 

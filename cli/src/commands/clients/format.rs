@@ -7,16 +7,24 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use clap::ValueEnum;
 use holdfast_proto::secrets::CredentialFile;
 use holdfast_proto::tls::CLUSTER_NAME;
 use serde_json::{Value, json};
 
-use crate::args::CredentialFormat;
-use crate::codes::Code;
-use crate::destination::Destination;
-use crate::errors::{Failure, Outcome};
-use crate::output::Output;
-use crate::{input, shell};
+use crate::files::{Destination, input};
+use crate::output::{Code, Failure, Outcome, Output, shell};
+
+/// The program that reads a credential.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum CredentialFormat {
+    /// NAME.credential, for this command and the client libraries
+    Holdfast,
+    /// NAME.curl for curl -K, and NAME.ca.pem
+    Curl,
+    /// NAME.prometheus.yml with a scrape job, and NAME.ca.pem
+    Prometheus,
+}
 
 /// A credential that has been written.
 pub(super) struct Written {

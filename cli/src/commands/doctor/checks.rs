@@ -3,7 +3,7 @@
 use holdfast_node::diagnosis::{self, Finding, Level};
 
 use super::Facts;
-use crate::status::text::out_of_reach;
+use crate::cluster::status::text::out_of_reach;
 
 const CALLER_HELP: &str = "that is normal behind a proxy or a tunnel. Otherwise open the client \
      port, or correct --advertise-client: clients here cannot fail over to these nodes";

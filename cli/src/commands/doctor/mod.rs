@@ -14,17 +14,16 @@ use holdfast_proto::v1::Security;
 use serde_json::{Value, json};
 
 use super::status::{last_backup, security};
-use crate::args::ClusterArgs;
-use crate::codes::{Code, Exit};
-use crate::errors::Outcome;
-use crate::escape::one_line;
-use crate::names::node_name;
-use crate::output::{Output, table, table_text};
-use crate::probe::Probe;
-use crate::roles::{self, counted};
-use crate::status::{self, Assessment, NodeView, Verdict};
-use crate::units::{fine, fine_millis, human, millis};
-use crate::{connect, endpoints};
+use crate::cluster::status::{self, Assessment, NodeView, Verdict};
+use crate::cluster::{ClusterArgs, Probe, connect, endpoints};
+use crate::output::{Code, Exit, Outcome, Output, one_line, table, table_text};
+use crate::words::{counted, fine, fine_millis, human, member_role, millis, node_name};
+
+pub(crate) const DOCTOR_EXITS: &str = "\
+Exit codes:
+  0    healthy, and no check warns
+  1    healthy, but a check warns
+  Otherwise as holdfast status: 6 degraded, 4 no quorum, 3 no node answered, 8 two clusters";
 
 /// All that the checks look at.
 #[derive(Debug)]
@@ -95,7 +94,7 @@ fn node_table(cluster: &Assessment) -> String {
         let report = node.report.as_ref();
         let cells = [
             Some(node.name()),
-            Some(roles::of_member(node.id == cluster.leader, node.voter).to_owned()),
+            Some(member_role(node.id == cluster.leader, node.voter).to_owned()),
             Some(node.state.name().to_owned()),
             node.version().map(str::to_owned),
             node.member().sync_time().map(fine),

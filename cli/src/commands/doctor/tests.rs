@@ -3,7 +3,7 @@
 use holdfast_client::health::MemberState;
 
 use super::*;
-use crate::status::testing::{Scene, link};
+use crate::cluster::status::testing::{Scene, link};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

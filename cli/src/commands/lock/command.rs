@@ -8,11 +8,12 @@ use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
+use super::args::LockArgs;
 use super::guard::{Phase, TICK};
 use super::news::{News, Sender};
 use super::processes::{self, Descendants};
 use super::signals::Signals;
-use crate::args::LockArgs;
+use crate::cluster::credential;
 
 /// The command gets a SIGTERM this part of the ttl, or of the grace, before it is killed.
 const NOTICE_PART: u32 = 5;
@@ -120,7 +121,7 @@ impl Job<'_> {
         let (sender, news) = Sender::open()?;
         let grant = self.held.grant();
         let slot = self.args.slot_names.get(grant.slot as usize).cloned();
-        let credential = crate::credential::chosen().map_or("".as_ref(), |it| it.path());
+        let credential = credential::chosen().map_or("".as_ref(), |it| it.path());
         let guard = Command::from(processes::this_program())
             .args(["__guard", "--until", &until.as_nanos().to_string()])
             .args(["--notice-ms", &notice(self.args).as_millis().to_string()])
@@ -129,7 +130,7 @@ impl Job<'_> {
             // The fence is valid in this namespace of this cluster only.
             .env("HOLDFAST_ENDPOINTS", self.endpoints)
             .env("HOLDFAST_CREDENTIAL", credential)
-            .env("HOLDFAST_NAMESPACE", crate::credential::namespace(&self.args.call.namespace))
+            .env("HOLDFAST_NAMESPACE", credential::namespace(&self.args.call.namespace))
             .env("HOLDFAST_LOCK", self.held.name())
             .env("HOLDFAST_FENCE", grant.token.to_string())
             .env("HOLDFAST_SLOT", slot.unwrap_or_else(|| grant.slot.to_string()))

@@ -13,11 +13,13 @@
 //!
 //! After a freeze of the whole machine, the command may run for a moment. Only fences protect against that.
 
+use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use holdfast_client::BootTime;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
@@ -25,15 +27,39 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::news::{News, Receiver};
 use super::processes::{self, Descendants};
 use super::signals::{self, Caught, Signals};
-use crate::args::{GuardArgs, GuardedArgs};
-use crate::codes::{Code, Exit};
-use crate::errors::{Failure, Outcome};
+use crate::output::{Code, Exit, Failure, Outcome};
 
 /// Longest time between two looks at the clock. Timers do not run while the machine is suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
 /// How long before the end the command is killed. The cluster gives the lock away a hundredth of the ttl
 /// and 10 ms after the end at the earliest.
 const KILL_BEFORE: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Args)]
+pub(crate) struct GuardArgs {
+    /// When the lock is lost, in nanoseconds since the machine started.
+    #[arg(long)]
+    pub(crate) until: u64,
+    /// How long before that the command is told to end, in milliseconds.
+    #[arg(long)]
+    pub(crate) notice_ms: u64,
+    /// The process group of the command; 0 for a new one.
+    #[arg(long)]
+    pub(crate) group: i32,
+    /// The command.
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct GuardedArgs {
+    /// The process id of the guard.
+    #[arg(long)]
+    pub(crate) by: i32,
+    /// The command.
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+}
 
 /// What is to happen to the command.
 #[derive(Clone, Copy, PartialEq, Eq)]

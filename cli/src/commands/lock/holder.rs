@@ -11,16 +11,13 @@ use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::args::LockArgs;
 use super::command::{Ended, Job, can_start};
 use super::once::{Period, Record, Run};
 use super::signals::{self, Caught, Signals};
 use super::{processes, show_line};
-use crate::args::LockArgs;
-use crate::codes::{Code, Exit};
-use crate::connect::{self, Connection};
-use crate::endpoints;
-use crate::errors::{Failure, Outcome};
-use crate::output::{Format, Output};
+use crate::cluster::{Connection, connect, endpoints};
+use crate::output::{Code, Exit, Failure, Format, Outcome, Output};
 
 /// After this time in the queue, a note says that the lock is waited for.
 const QUIET_MAX: Duration = Duration::from_secs(2);

@@ -1,5 +1,6 @@
 //! `holdfast lock`: runs a command while a lock is held, and shows who holds which lock.
 
+mod args;
 mod command;
 pub(crate) mod guard;
 mod holder;
@@ -15,14 +16,13 @@ use holdfast_client::LockHolder;
 use jiff::Timestamp;
 use serde_json::json;
 
-use self::holder::Holder;
-use self::once::Period;
-use crate::args::{LockArgs, LockVerb};
-use crate::codes::{Code, Exit};
-use crate::connect::Connection;
-use crate::errors::{Failure, Outcome};
-use crate::output::Output;
-use crate::shell;
+use crate::cluster::Connection;
+use crate::output::{Code, Exit, Failure, Outcome, Output, shell};
+use args::LockVerb;
+use holder::Holder;
+use once::Period;
+
+pub(crate) use args::LockArgs;
 
 /// Carries out `holdfast lock …`.
 pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {

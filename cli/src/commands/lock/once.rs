@@ -18,10 +18,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::args::PeriodLength;
-use crate::codes::Code;
-use crate::connect::{self, Connection};
-use crate::errors::{Failure, Outcome};
+use super::args::PeriodLength;
+use crate::cluster::{Connection, connect};
+use crate::output::{Code, Failure, Outcome};
 
 const CLASS: &str = "once-per";
 /// Periods of one length that are kept. A clock that lags by more repeats runs. A clock that was ahead by less has

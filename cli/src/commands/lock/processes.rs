@@ -17,8 +17,7 @@ use rustix::process::{
 };
 
 use super::signals;
-use crate::codes::Code;
-use crate::errors::Failure;
+use crate::output::{Code, Failure};
 
 /// Pause before killing again: a process may have forked in the meantime.
 const KILL_EVERY: Duration = Duration::from_millis(5);

@@ -6,11 +6,9 @@ use holdfast_client::{LockHolder, LockUse, LockUser, Slots, UNLIMITED};
 use serde_json::{Value, json};
 
 use super::free;
-use crate::codes::Exit;
-use crate::connect::Connection;
-use crate::errors::Outcome;
-use crate::output::{Output, Table, table};
-use crate::units::{clock_time, human, millis};
+use crate::cluster::Connection;
+use crate::output::{Exit, Outcome, Output, Table, table};
+use crate::words::{clock_time, human, millis};
 
 pub(super) async fn list(connection: &Connection, output: Output) -> Outcome<Exit> {
     let locks = connection.call(connection.client.locks().describe_all()).await?;
@@ -146,6 +144,7 @@ fn user_json(user: &LockUser) -> Value {
 #[cfg(test)]
 mod tests {
     //! A node of an older release tells nothing about holders and waiters.
+
     use holdfast_proto::v1 as proto;
 
     use super::*;

@@ -1,0 +1,109 @@
+//! What is said of a command line that does not parse: clap's findings, in our three parts.
+
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+
+use super::early;
+use crate::output::{Code, Exit, Failure, Output, print_styled};
+
+/// Prints what clap has to say about a command line, be it an error or the help that was asked for.
+pub(crate) fn report(error: &clap::Error, words: Vec<OsString>, output: Output) -> Exit {
+    let kind = error.kind();
+    if matches!(kind, ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
+        print_styled(error.render().ansi().to_string().trim_end());
+        return Exit::Done;
+    }
+    if kind == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        output.note_styled(error.render().ansi().to_string().trim_end());
+    } else {
+        output.failure(&failure(error, words));
+    }
+    Exit::Usage
+}
+
+/// An error of the command line as people see it.
+fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
+    let text = error.to_string();
+    let mut paragraphs = text.split("\n\n");
+    let first = paragraphs.next().unwrap_or_default();
+    let what = first.strip_prefix("error: ").unwrap_or(first);
+    let what = what.split_whitespace().collect::<Vec<_>>().join(" ");
+    let tips: Vec<&str> =
+        text.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
+    let mut failure = Failure::new(Code::Usage, what);
+    if !tips.is_empty() {
+        failure.cause = Some(tips.join("; "));
+    }
+    if error.kind() == ErrorKind::InvalidUtf8 {
+        failure.cause =
+            Some("a value of other bytes goes through stdin: write - for it".to_owned());
+    }
+    failure.help(usage(words))
+}
+
+/// How the command that was meant is used, and where all of it is explained.
+fn usage(words: Vec<OsString>) -> String {
+    let mut root = early::command();
+    root.build();
+    let mut command = &root;
+    let mut topic = "holdfast help".to_owned();
+    for word in early::in_order(words).iter().skip(1) {
+        if let Some(found) = command.find_subcommand(word) {
+            topic = format!("{topic} {}", found.get_name());
+            command = found;
+        }
+    }
+    let usage = command.clone().render_usage().to_string();
+    let usage = usage.split_whitespace().skip(1).collect::<Vec<_>>().join(" ");
+    // A command may have several forms.
+    let usage = usage.replace(" holdfast ", ", or holdfast ");
+    format!("{usage}; all of it: {topic}")
+}
+
+#[cfg(test)]
+mod tests {
+    //! Wrong command lines are answered in three parts, and with exit code 2.
+    use super::*;
+
+    fn said(line: &str) -> String {
+        let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+        let error = early::parse(words.clone()).unwrap_err();
+        anstream::adapter::strip_str(&failure(&error, words).to_text()).to_string()
+    }
+
+    #[test]
+    fn a_mistyped_verb() {
+        assert_eq!(
+            said("holdfast memberss"),
+            "error[usage]: unrecognized subcommand 'memberss'\n  cause: a similar subcommand exists: \
+             'members'\n   help: holdfast [OPTIONS] <COMMAND>; all of it: holdfast help"
+        );
+    }
+
+    #[test]
+    fn a_missing_argument() {
+        let said = said("holdfast local kill");
+        assert!(said.starts_with("error[usage]: the following required arguments"), "{said}");
+        assert!(said.contains("all of it: holdfast help local kill"), "{said}");
+    }
+
+    #[test]
+    fn the_forms_of_a_command_are_separated() {
+        let said = said("holdfast lock a");
+        assert!(said.contains("-- <COMMAND>..., or holdfast lock <list|show|release>;"), "{said}");
+    }
+
+    /// Clap says nothing about usage with a bad value.
+    #[test]
+    fn a_bad_value() {
+        let kill = said("holdfast local kill nobody");
+        assert!(kill.contains("write a node as n2, or leader"), "{kill}");
+        for line in ["holdfast --timeout x state get a b", "holdfast state ls --timeout 5"] {
+            let said = said(line);
+            let verb = if line.contains("get") { "get" } else { "list" };
+            assert!(said.contains(&format!("help: holdfast state {verb} [OPTIONS]")), "{said}");
+            assert!(said.ends_with(&format!("all of it: holdfast help state {verb}")), "{said}");
+        }
+    }
+}

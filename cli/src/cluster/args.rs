@@ -1,0 +1,48 @@
+//! The flags shared by the commands that talk to a cluster.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::local::LocalName;
+use crate::words::parse_duration;
+
+/// The default of `--timeout`.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Selects a cluster.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct ClusterArgs {
+    /// Client endpoints of the cluster [env: HOLDFAST_ENDPOINTS] [default: those of the credential,
+    /// the local cluster, or 127.0.0.1:7480]
+    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    pub(crate) endpoints: Vec<String>,
+    /// Use the local cluster of this name [env: HOLDFAST_NAME]
+    #[arg(id = "local_name", long = "name", value_name = "NAME", global = true)]
+    pub(crate) name: Option<LocalName>,
+    /// Credential file of a secured cluster; - reads stdin [env: HOLDFAST_CREDENTIAL]
+    #[arg(long, global = true, value_name = "FILE", conflicts_with = "local_name")]
+    pub(crate) credential: Option<PathBuf>,
+}
+
+/// Selects a cluster, the timeout of calls, and their namespace.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct CallArgs {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+    /// How long to try [default: 10s, but 500ms if nothing listens at any endpoint]
+    #[arg(long, global = true, env = "HOLDFAST_TIMEOUT", value_parser = parse_duration)]
+    pub(crate) timeout: Option<Duration>,
+    /// Namespace [default: the only one of the credential, else default]
+    #[arg(long, global = true, env = "HOLDFAST_NAMESPACE", default_value = "")]
+    #[arg(hide_default_value = true)]
+    pub(crate) namespace: String,
+}
+
+impl CallArgs {
+    /// How long a call may take.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(TIMEOUT)
+    }
+}

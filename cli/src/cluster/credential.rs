@@ -1,0 +1,78 @@
+//! The credential of this command.
+//!
+//! A command talks to one cluster, with several clients. So the credential is chosen once, together with the
+//! endpoints, and every client that is made afterwards uses it.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::fd::IntoRawFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use holdfast_client::{Client, ClientConfig, Credential};
+use holdfast_proto::secrets::TEXT_BYTES_MAX;
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use crate::files::{Input, input};
+use crate::output::{Code, Failure, Outcome};
+
+static CHOSEN: OnceLock<Credential> = OnceLock::new();
+
+/// Chooses the file of `--credential`, or else of `HOLDFAST_CREDENTIAL`.
+pub(crate) fn choose(flag: Option<&Path>) -> Outcome<Option<&'static Credential>> {
+    if chosen().is_some() {
+        return Ok(chosen());
+    }
+    let variable = std::env::var_os("HOLDFAST_CREDENTIAL").filter(|path| !path.is_empty());
+    let Some(path) = flag.map(Path::to_owned).or(variable.map(PathBuf::from)) else {
+        return Ok(None);
+    };
+    let credential = match input::is_read_once(&path) {
+        true => from_stream(&path)?,
+        false => Credential::read(path).map_err(unusable)?,
+    };
+    Ok(Some(CHOSEN.get_or_init(|| credential)))
+}
+
+/// A client reads its file for each connection, and so does the command of a lock. They get a file in memory, which
+/// lasts as long as this process.
+fn from_stream(from: &Path) -> Outcome<Credential> {
+    let name =
+        if input::is_dash(from) { "on stdin".to_owned() } else { from.display().to_string() };
+    let bytes = Input::open(from)?.bytes(TEXT_BYTES_MAX)?;
+    let keep = || -> io::Result<String> {
+        let mut file = File::from(memfd_create("credential", MemfdFlags::CLOEXEC)?);
+        file.write_all(&bytes)?;
+        Ok(format!(
+            "/proc/{}/fd/{}",
+            std::fs::read_link("/proc/self")?.display(),
+            file.into_raw_fd()
+        ))
+    };
+    let path = keep().map_err(unusable)?;
+    Credential::read(&path).map_err(|error| {
+        let failure = unusable(error);
+        Failure { what: failure.what.replace(&path, &name), ..failure }
+    })
+}
+
+pub(crate) fn chosen() -> Option<&'static Credential> {
+    CHOSEN.get()
+}
+
+/// The namespace that was named; if that is empty, the only one of the credential, or else `default`.
+pub(crate) fn namespace(named: &str) -> &str {
+    match named {
+        "" => chosen().and_then(|chosen| chosen.file().namespace.as_deref()).unwrap_or("default"),
+        named => named,
+    }
+}
+
+pub(crate) fn client(config: ClientConfig) -> Client {
+    Client::connect_with(config, chosen().cloned())
+}
+
+pub(crate) fn unusable(error: io::Error) -> Failure {
+    Failure::new(Code::BadCredential, error.to_string())
+        .help("name a file that holdfast clients add wrote, or admin.credential from the first node's data directory")
+}

@@ -1,0 +1,173 @@
+//! Where the cluster is, if nobody says so.
+//!
+//! In this order: `--endpoints`, the local cluster of `--name`, `HOLDFAST_ENDPOINTS`, the credential file,
+//! the local cluster of `HOLDFAST_NAME` or else of the name `default` if there is one, 127.0.0.1:7480.
+
+use std::env;
+use std::net::Ipv6Addr;
+
+use holdfast_node::config::CLIENT_PORT;
+
+use super::args::ClusterArgs;
+use super::credential;
+use super::local::{LocalCluster, LocalName, Places};
+use crate::output::{Code, Failure, Outcome};
+
+/// What is asked when nothing is known.
+pub(crate) const DEFAULT: &str = "127.0.0.1:7480";
+
+/// The endpoints that a command works with, at least one.
+pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
+    if let Some(endpoints) = named(args)? {
+        return Ok(endpoints);
+    }
+    match local(args)? {
+        Some((_, cluster)) => Ok(cluster.endpoints()),
+        None => Ok(vec![DEFAULT.to_owned()]),
+    }
+}
+
+/// The endpoints that somebody named, if somebody did.
+fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
+    if args.name.is_some() && args.endpoints.is_empty() {
+        return Ok(None);
+    }
+    let credential = credential::choose(args.credential.as_deref())?;
+    if !args.endpoints.is_empty() {
+        return checked(args.endpoints.clone(), "--endpoints").map(Some);
+    }
+    match variable("HOLDFAST_ENDPOINTS") {
+        Some(text) => checked(vec![text], "HOLDFAST_ENDPOINTS").map(Some),
+        None => credential
+            .map(|it| checked(it.file().endpoints.clone(), "the credential file"))
+            .transpose(),
+    }
+}
+
+/// The local cluster that a command works with, if it is one.
+pub(crate) fn local(args: &ClusterArgs) -> Outcome<Option<(Places, LocalCluster)>> {
+    if named(args)?.is_some() {
+        return Ok(None);
+    }
+    if let Some(name) = &args.name {
+        return required(name).map(Some);
+    }
+    if let Some(text) = variable("HOLDFAST_NAME") {
+        let name = text.parse::<LocalName>().map_err(|why| {
+            Failure::new(Code::Usage, format!("HOLDFAST_NAME is {text:?}")).cause(why)
+        })?;
+        return required(&name).map(Some);
+    }
+    // Without a home there is no local cluster either.
+    let Ok(places) = Places::of(&LocalName::default_name()) else { return Ok(None) };
+    Ok(LocalCluster::load(&places)?.map(|cluster| (places, cluster)))
+}
+
+fn required(name: &LocalName) -> Outcome<(Places, LocalCluster)> {
+    let places = Places::of(name)?;
+    let cluster = LocalCluster::require(&places)?;
+    Ok((places, cluster))
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|text| !text.is_empty())
+}
+
+/// Endpoints one by one, as people list them: with commas between them, or blanks.
+pub(crate) fn split(lists: &[String]) -> Vec<String> {
+    let words = lists.iter().flat_map(|list| list.split([',', ' ', '\t', '\n']));
+    words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
+}
+
+/// As [`split`], and refuses what is no endpoint. `origin` says where the lists come from.
+pub(crate) fn checked(lists: Vec<String>, origin: &str) -> Outcome<Vec<String>> {
+    let endpoints = split(&lists);
+    let wrong = match endpoints.iter().find(|endpoint| !is_endpoint(endpoint)) {
+        None if endpoints.is_empty() => String::new(),
+        None => return Ok(endpoints),
+        Some(wrong) => wrong.clone(),
+    };
+    let what = format!("{origin} holds {wrong:?}, which is not of the form host:port");
+    let help = match meant(&wrong) {
+        Some(meant) => format!("write {meant}"),
+        None => {
+            "write host:port, several with commas between: 127.0.0.1:7480,127.0.0.1:7490".into()
+        }
+    };
+    Err(Failure::new(Code::Usage, what).help(help))
+}
+
+fn is_endpoint(text: &str) -> bool {
+    text.rsplit_once(':').is_some_and(|(host, port)| {
+        let is_bracketed = host.starts_with('[') && host.ends_with(']');
+        !host.is_empty()
+            && !host.contains('/')
+            && (is_bracketed || !host.contains(':'))
+            && port.parse::<u16>().is_ok_and(|port| port > 0)
+    })
+}
+
+/// What somebody probably meant who wrote something else than an endpoint.
+fn meant(wrong: &str) -> Option<String> {
+    let address = wrong.split_once("://").map_or(wrong, |(_, rest)| rest);
+    let address = address.split('/').next().unwrap_or_default();
+    // Of an IPv6 address the last part may be a port: only brackets tell.
+    let with_port = address.rsplit_once(':').filter(|(host, _)| host.parse::<Ipv6Addr>().is_ok());
+    let meant = match with_port {
+        Some((host, port)) => format!("[{host}]:{port}"),
+        None if address.parse::<Ipv6Addr>().is_ok() => format!("[{address}]:{CLIENT_PORT}"),
+        None if address.contains(':') => address.to_owned(),
+        None => format!("{address}:{CLIENT_PORT}"),
+    };
+    (meant != wrong && !address.is_empty() && is_endpoint(&meant)).then_some(meant)
+}
+
+#[cfg(test)]
+mod tests {
+    //! Endpoints are host:port, and what is not is refused before anything is sent.
+    use super::*;
+
+    #[test]
+    fn endpoints_are_host_and_port() {
+        for right in ["127.0.0.1:7480", "node-1.example:7480", "[::1]:7480"] {
+            assert!(is_endpoint(right), "{right}");
+        }
+        for (wrong, expected) in [
+            ("", None),
+            (":7480", None),
+            ("host:", None),
+            ("host:0", None),
+            ("host:70000", None),
+            ("host", Some("host:7480")),
+            ("http://host:1", Some("host:1")),
+            ("http://host:1/", Some("host:1")),
+            ("::1:7480", Some("[::1]:7480")),
+            ("fd00::2", Some("[fd00::2]:7480")),
+        ] {
+            assert!(!is_endpoint(wrong), "{wrong}");
+            assert_eq!(meant(wrong).as_deref(), expected, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn endpoints_are_listed_with_commas_or_blanks() {
+        let args = ClusterArgs {
+            endpoints: vec!["a:1 b:2".into(), "c:3,  d:4".into()],
+            ..ClusterArgs::default()
+        };
+        assert_eq!(resolve(&args).unwrap(), ["a:1", "b:2", "c:3", "d:4"]);
+        let args = ClusterArgs { endpoints: vec!["::1:7480".into()], ..ClusterArgs::default() };
+        assert_eq!(resolve(&args).unwrap_err().help.unwrap(), "write [::1]:7480");
+        let args = ClusterArgs { endpoints: vec![" ".into()], ..ClusterArgs::default() };
+        assert_eq!(resolve(&args).unwrap_err().code, Code::Usage);
+    }
+
+    #[test]
+    fn named_endpoints_come_first() {
+        let args =
+            ClusterArgs { endpoints: vec!["a:1".into(), " b:2".into()], ..ClusterArgs::default() };
+        assert_eq!(resolve(&args).unwrap(), ["a:1", "b:2"]);
+        let args = ClusterArgs { endpoints: vec!["nonsense".into()], ..ClusterArgs::default() };
+        assert_eq!(resolve(&args).unwrap_err().code, Code::Usage);
+    }
+}

@@ -1,0 +1,65 @@
+//! The plug-in's reports for scripts. Lists are complete here; what is not known is `null`.
+
+use holdfast_node::plugin::Layout;
+use serde_json::{Map, Value, json};
+
+use super::{MasterReport, Report, SourceReport};
+use crate::words::millis;
+
+/// Adds the plug-in's fields to the object of `status`; they are `null` without a report.
+pub(crate) fn add_to_status(object: &mut Value, report: Option<&Report>) {
+    object["masters_idle"] = report.map_or(Value::Null, idle);
+    object["buildbot"] = report.map_or(Value::Null, buildbot);
+}
+
+/// Adds the plug-in's fields to the object of a master.
+pub(crate) fn add_to_master(object: &mut Value, report: &MasterReport) {
+    object["layout"] = json!(report.layout().map(Layout::name));
+    object["schedulers"] = json!(report.schedulers());
+    object["shared_changesources"] = json!(report.change_sources());
+    object["last_takeover"] = report.takeover().map_or(Value::Null, |takeover| {
+        json!({
+            "from": takeover.from,
+            "what": takeover.what,
+            "at_unix_ms": takeover.at_unix_ms.to_string(),
+        })
+    });
+}
+
+/// A change source with its master and its polls.
+pub(crate) fn source(source: &SourceReport) -> Value {
+    json!({ "changesource": source.name, "master": source.master, "poll": poll(source) })
+}
+
+/// The polls of a change source.
+pub(crate) fn poll(source: &SourceReport) -> Value {
+    source.poll.as_ref().map_or(Value::Null, |poll| {
+        json!({
+            "master": poll.master,
+            "finished_unix_ms": poll.finished_unix_ms.map(|ms| ms.to_string()),
+            "overdue_since_unix_ms": poll.overdue_since_unix_ms.map(|ms| ms.to_string()),
+            "limit_ms": poll.limit.map(millis),
+        })
+    })
+}
+
+fn idle(report: &Report) -> Value {
+    let reason = |m: &MasterReport| Some((m.name.clone(), json!(m.idle.as_ref()?)));
+    Value::Object(report.masters.iter().filter_map(reason).collect::<Map<_, _>>())
+}
+
+fn buildbot(report: &Report) -> Value {
+    let masters = report.masters.iter().filter(|m| m.has_status()).map(|m| {
+        let mut object = json!({ "master": m.name, "alive": m.lease.is_some() });
+        add_to_master(&mut object, m);
+        object
+    });
+    let sources = report.sources.iter().filter(|s| s.is_shared || s.has_poll());
+    let overdue = report.sources.iter().filter(|s| s.overdue_since_unix_ms().is_some());
+    json!({
+        "masters": masters.collect::<Vec<_>>(),
+        "changesources": sources.map(source).collect::<Vec<_>>(),
+        "polls_overdue": overdue.map(|s| &s.name).collect::<Vec<_>>(),
+        "polls_complete": report.has_all_polls,
+    })
+}

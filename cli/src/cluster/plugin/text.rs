@@ -1,0 +1,170 @@
+//! The plug-in's reports for people: counts in tables, and a bounded number of lines.
+//!
+//! Stored names reach a terminal only through a table or [`one_line`]. `now` is the viewer's wall clock, as the time
+//! since 1970; the stored times are those of the masters' wall clocks.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use holdfast_node::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX, count};
+use holdfast_node::plugin::{Layout, Takeover};
+use holdfast_node::words::ago;
+
+use super::{MasterReport, Report, SourceReport};
+use crate::output::{one_line, table, table_text};
+use crate::words::counted;
+
+pub(crate) use holdfast_node::plugin::text::owns;
+
+/// Masters in `status`: more than the largest known site has (14).
+const MASTERS_MAX: usize = 20;
+/// Change sources in `status`, and names in a line: what a person takes in at a glance.
+const SHOWN_MAX: usize = 10;
+
+/// The headers of [`master_cells`].
+pub(crate) const MASTER_COLUMNS: [&str; 3] = ["LAYOUT", "SCHEDULERS", "LAST TAKE-OVER"];
+
+/// The wall clock, as the time since 1970.
+pub(crate) fn now() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// What `status` prints below the cluster's own lines. Warnings come last, next to the prompt.
+pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
+    let idle = report.masters.iter().filter_map(|m| {
+        let reason = m.idle.as_ref()?;
+        Some(format!("master {} is idle: {}", one_line(&m.name), one_line(reason)))
+    });
+    let mut lines: Vec<String> = idle.collect();
+    let mut warnings = warnings(&report.sources, now);
+    if !report.has_all_polls && report.masters.iter().any(MasterReport::has_status) {
+        let unread = "warning: not all polls could be read in time; see holdfast changesource list";
+        warnings.push(unread.to_owned());
+    }
+    for block in
+        [masters_block(&report.masters, now), sources_block(&report.sources, now), warnings]
+    {
+        if !block.is_empty() {
+            lines.push(String::new());
+            lines.extend(block);
+        }
+    }
+    lines
+}
+
+/// The cells of a master under [`MASTER_COLUMNS`].
+pub(crate) fn master_cells(report: &MasterReport, now: Duration) -> [String; 3] {
+    let takeover = report.takeover().map_or_else(absent, |t| takeover_text(t, now));
+    [layout(report), report.schedulers().map_or_else(absent, count), takeover]
+}
+
+/// What `master show` prints below the master.
+pub(crate) fn master_lines(report: &MasterReport, now: Duration) -> Vec<String> {
+    let lines = [
+        ("idle", report.idle.clone()),
+        ("layout", report.layout().map(|layout| layout.name().to_owned())),
+        ("schedulers", report.schedulers().map(names_text)),
+        ("change sources", report.change_sources().map(names_text)),
+        ("last take-over", report.takeover().map(|t| takeover_text(t, now))),
+    ];
+    let lines = lines.into_iter();
+    lines.filter_map(|(label, text)| Some(format!("  {label}: {}", one_line(&text?)))).collect()
+}
+
+/// "12 s ago", "never", or "14 min ago (overdue)".
+pub(crate) fn last_poll(source: &SourceReport, now: Duration) -> String {
+    let finished = text::last_poll(source, now).unwrap_or_else(absent);
+    if source.overdue_since_unix_ms().is_some() {
+        format!("{finished} (overdue)")
+    } else {
+        finished
+    }
+}
+
+/// A line for each overdue poll, oldest first, and what to do; empty if no poll is overdue.
+pub(crate) fn warnings<'a>(
+    sources: impl IntoIterator<Item = &'a SourceReport>,
+    now: Duration,
+) -> Vec<String> {
+    let overdue = text::overdue(sources, now);
+    let mut lines = Vec::new();
+    for Overdue { source, master, running } in overdue.iter().take(WARNINGS_MAX) {
+        lines.push(one_line(&format!(
+            "warning: {source} gets no new changes: its poll on {master} has run for {running}"
+        )));
+    }
+    if overdue.len() > WARNINGS_MAX {
+        lines.push(format!("warning: {} polls are overdue in all", overdue.len()));
+    }
+    if !overdue.is_empty() {
+        lines.push(format!("   help: {}", OVERDUE_HELP.join("\n         ")));
+    }
+    lines
+}
+
+/// The masters that are alive, and the newest take-over by any master.
+fn masters_block(masters: &[MasterReport], now: Duration) -> Vec<String> {
+    let alive: Vec<_> = masters.iter().filter(|m| m.has_status() && m.lease.is_some()).collect();
+    let mut rows = table(&["MASTER", "LAYOUT", "SCHEDULERS", "CHANGE SOURCES"]);
+    for report in alive.iter().take(MASTERS_MAX) {
+        let [layout, schedulers, _] = master_cells(report, now);
+        rows.add_row([report.name.clone(), layout, schedulers, owns(report)]);
+    }
+    let mut lines = Vec::new();
+    if !alive.is_empty() {
+        lines.push(table_text(&rows));
+    }
+    lines.extend(left_out(alive.len(), MASTERS_MAX, "master", "master list"));
+    let takeovers = masters.iter().filter_map(|m| Some((&m.name, m.takeover()?)));
+    lines.extend(takeovers.max_by_key(|(_, t)| t.at_unix_ms).map(|(heir, takeover)| {
+        one_line(&format!("last take-over: {heir} took {}", takeover_text(takeover, now)))
+    }));
+    lines
+}
+
+/// The change sources that need attention first: overdue, then without a master, then by the age of the last poll.
+fn sources_block(sources: &[SourceReport], now: Duration) -> Vec<String> {
+    let mut shown: Vec<_> = sources.iter().filter(|s| s.is_shared || s.has_poll()).collect();
+    if shown.is_empty() {
+        return Vec::new();
+    }
+    shown.sort_by_key(|s| {
+        let is_on_time = s.overdue_since_unix_ms().is_none();
+        (is_on_time, s.master.is_some(), !s.has_poll(), s.finished_unix_ms())
+    });
+    let mut rows = table(&["CHANGESOURCE", "OWNER", "LAST POLL"]);
+    for source in shown.iter().take(SHOWN_MAX) {
+        let owner = source.master.clone().unwrap_or_else(absent);
+        rows.add_row([source.name.clone(), owner, last_poll(source, now)]);
+    }
+    let mut lines = vec![table_text(&rows)];
+    lines.extend(left_out(shown.len(), SHOWN_MAX, "change source", "changesource list"));
+    lines
+}
+
+/// The line below a table that was cut.
+fn left_out(all: usize, shown: usize, noun: &str, command: &str) -> Option<String> {
+    let more = format!("more {noun}");
+    (all > shown).then(|| format!("and {}: holdfast {command}", counted(all - shown, &more)))
+}
+
+fn layout(report: &MasterReport) -> String {
+    report.layout().map_or("-", Layout::name).to_owned()
+}
+
+/// "claims of master-a, 3 min ago"
+fn takeover_text(takeover: &Takeover, now: Duration) -> String {
+    format!("{} of {}, {}", takeover.what, takeover.from, ago(takeover.at_unix_ms, now))
+}
+
+/// "a, b", or the first names and how many there are.
+fn names_text(names: &[String]) -> String {
+    match names.len() {
+        0 => "none".to_owned(),
+        1..=SHOWN_MAX => names.join(", "),
+        _ => format!("{}, … ({} in all; see -o json)", names[..SHOWN_MAX].join(", "), count(names)),
+    }
+}
+
+fn absent() -> String {
+    "-".to_owned()
+}

@@ -1,0 +1,295 @@
+//! What single nodes know about themselves and their cluster, asked without anybody's agreement.
+//!
+//! A probe never waits for a quorum and is bounded in time, so that it answers just when nothing
+//! else does. It is the base of `status`, and of every wait for a local cluster.
+//!
+//! Its waits follow the distance: each is longer by three times the duration of the first answer, and by three
+//! of the longest round trip that the nodes report. Near nodes add nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use holdfast_client::health::ClusterHealth;
+use holdfast_client::{Client, ClientConfig, Code, Error};
+use tokio::task::JoinSet;
+
+use super::credential;
+use crate::words::measured;
+
+pub(crate) use holdfast_client::{Member, NodeStatus, Role};
+
+/// How long a near node may take to answer.
+pub(crate) const NODE_WITHIN: Duration = Duration::from_millis(700);
+/// How long a node at an unknown distance may take: six round trips of 300 ms, for a name, a tunnel, TCP, TLS and
+/// the call.
+const FAR_WITHIN: Duration = Duration::from_secs(2);
+/// The limit of all waits, however slow the answers were.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// What the waits for near nodes already allow for distance.
+const NEAR: Duration = Duration::from_millis(100);
+/// A first call takes three round trips: TCP, TLS, and the call.
+const ROUND_TRIPS: u32 = 3;
+/// How often a node is asked at most.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+/// The same, on this machine.
+const ASK_EAGERLY: Duration = Duration::from_millis(20);
+
+/// Asks nodes one by one; cheap to clone, and keeps its connections.
+#[derive(Debug, Clone)]
+pub(crate) struct Probe {
+    endpoints: Vec<String>,
+    ask_every: Duration,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// A client keeps connections only to the endpoints that it was made for.
+    clients: Mutex<BTreeMap<Vec<String>, Client>>,
+    refusal: OnceLock<Error>,
+    first_answer_took: OnceLock<Duration>,
+}
+
+/// What came back from one endpoint: what the node knows, or why it said nothing.
+pub(crate) type Seen = Result<NodeStatus, String>;
+
+/// The last answers, by endpoint.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Answers {
+    /// What the nodes say about themselves.
+    pub(crate) seen: BTreeMap<String, Seen>,
+    /// How they judge the cluster; without a verdict if they cannot.
+    pub(crate) health: BTreeMap<String, ClusterHealth>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Question {
+    Status,
+    Health,
+}
+
+enum Reply {
+    Status(Box<Seen>),
+    Health(Option<ClusterHealth>),
+}
+
+impl Probe {
+    /// A probe of the nodes at these endpoints.
+    pub(crate) fn new(endpoints: &[String]) -> Self {
+        Self { endpoints: endpoints.to_vec(), ask_every: ASK_EVERY, shared: Arc::default() }
+    }
+
+    /// A probe that looks again at once, for waiting on nodes of this machine.
+    pub(crate) fn eager(endpoints: &[String]) -> Self {
+        Self { ask_every: ASK_EAGERLY, ..Self::new(endpoints) }
+    }
+
+    /// The first refusal by a node that runs, but needs another credential.
+    pub(crate) fn refusal(&self) -> Option<&Error> {
+        self.shared.refusal.get()
+    }
+
+    /// How long a node may take to answer, at the distance of the first one that did.
+    pub(crate) fn patience(&self) -> Duration {
+        (NODE_WITHIN + self.distance()).min(WAIT_MAX)
+    }
+
+    /// A client of these endpoints, whose calls may take [`Probe::patience`].
+    pub(crate) fn client(&self, endpoints: &[String]) -> Client {
+        let connect = || {
+            let config = ClientConfig::new(endpoints.iter().cloned());
+            credential::client(ClientConfig { connect_timeout: FAR_WITHIN, ..config })
+        };
+        let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        clients.entry(endpoints.to_vec()).or_insert_with(connect).with_timeout(self.patience())
+    }
+
+    /// The nodes that answer, asked once. Waits long enough for a far node beside near ones.
+    pub(crate) async fn answering(&self) -> Vec<NodeStatus> {
+        self.all(FAR_WITHIN).await.into_values().filter_map(Result::ok).collect()
+    }
+
+    /// Asks every node that is configured, and every member that those tell of, all at once.
+    /// Returns when each has answered or not; near nodes have `within` for that.
+    pub(crate) async fn all(&self, within: Duration) -> BTreeMap<String, Seen> {
+        self.until(within, |_, has_all| has_all).await
+    }
+
+    /// Asks all of them, and goes on asking until `is_settled` says so of what they last said, and of whether each
+    /// has answered or not at least once. One that is slow holds nobody up.
+    pub(crate) async fn until(
+        &self,
+        within: Duration,
+        mut is_settled: impl FnMut(&BTreeMap<String, Seen>, bool) -> bool,
+    ) -> BTreeMap<String, Seen> {
+        let is_settled = |answers: &Answers, has_all| is_settled(&answers.seen, has_all);
+        self.gather(false, within, is_settled).await.seen
+    }
+
+    /// As [`Probe::until`], and asks each node that answers for its verdict too.
+    pub(crate) async fn verdicts(
+        &self,
+        within: Duration,
+        is_settled: impl FnMut(&Answers, bool) -> bool,
+    ) -> Answers {
+        self.gather(true, within, is_settled).await
+    }
+
+    async fn gather(
+        &self,
+        wants_health: bool,
+        within: Duration,
+        mut is_settled: impl FnMut(&Answers, bool) -> bool,
+    ) -> Answers {
+        let began = Instant::now();
+        let (mut answers, mut asking) = (Answers::default(), JoinSet::new());
+        // `open` has the questions that have not had their first reply.
+        let (mut asked, mut open) = (BTreeSet::new(), BTreeSet::new());
+        let mut new: Vec<_> =
+            self.endpoints.iter().map(|e| (Question::Status, e.clone())).collect();
+        loop {
+            for question in new.drain(..).filter(|question| asked.insert(question.clone())) {
+                open.insert(question.clone());
+                asking.spawn(self.clone().ask_at(Instant::now(), question));
+            }
+            let wait = wait(&answers, &open, within, self.distance());
+            let next = tokio::time::timeout_at((began + wait).into(), asking.join_next()).await;
+            let Ok(Some(Ok((question, asked_at, reply)))) = next else {
+                for (_, endpoint) in open {
+                    let silence = || Err(format!("no answer within {}", measured(wait)));
+                    answers.seen.entry(endpoint).or_insert_with(silence);
+                }
+                return answers;
+            };
+            let endpoint = question.1.clone();
+            match reply {
+                Reply::Status(seen) => {
+                    if let Ok(status) = &*seen {
+                        let members = status.members.iter();
+                        new.extend(members.map(|m| (Question::Status, m.client_endpoint.clone())));
+                        new.extend(wants_health.then(|| (Question::Health, endpoint.clone())));
+                    }
+                    answers.seen.insert(endpoint, *seen);
+                }
+                Reply::Health(Some(health)) => drop(answers.health.insert(endpoint, health)),
+                Reply::Health(None) => drop(answers.health.remove(&endpoint)),
+            }
+            open.remove(&question);
+            if is_settled(&answers, open.is_empty() && new.iter().all(|q| asked.contains(q))) {
+                return answers;
+            }
+            asking.spawn(self.clone().ask_at(asked_at + self.ask_every, question));
+        }
+    }
+
+    /// Returns the question, when it was asked, and the reply.
+    async fn ask_at(
+        self,
+        at: Instant,
+        (question, endpoint): (Question, String),
+    ) -> ((Question, String), Instant, Reply) {
+        tokio::time::sleep_until(at.into()).await;
+        let began = Instant::now();
+        let cluster = self.client(std::slice::from_ref(&endpoint)).with_timeout(WAIT_MAX).cluster();
+        let reply = match question {
+            Question::Status => {
+                Reply::Status(Box::new(self.take_in(cluster.status(&endpoint).await, began)))
+            }
+            Question::Health => Reply::Health(match cluster.health(&endpoint).await {
+                Ok(health) => Some(health),
+                Err(Error::Refused { code: Code::Unimplemented, .. }) => Some(Default::default()),
+                // The reply to the other question says why.
+                Err(_) => None,
+            }),
+        };
+        ((question, endpoint), began, reply)
+    }
+
+    fn take_in(&self, answer: Result<NodeStatus, Error>, began: Instant) -> Seen {
+        match &answer {
+            Ok(_) => {
+                self.shared.first_answer_took.get_or_init(|| began.elapsed());
+            }
+            Err(error @ Error::Refused { code: Code::Unauthenticated, .. }) => {
+                self.shared.refusal.get_or_init(|| error.clone());
+            }
+            Err(_) => {}
+        }
+        answer.map_err(|error| reason(&error))
+    }
+
+    fn distance(&self) -> Duration {
+        self.shared.first_answer_took.get().copied().unwrap_or_default() * ROUND_TRIPS
+    }
+}
+
+/// How long to ask in all, given what has come so far.
+fn wait(
+    answers: &Answers,
+    open: &BTreeSet<(Question, String)>,
+    within: Duration,
+    distance: Duration,
+) -> Duration {
+    let is_unmeasured = match answers.seen.values().any(Result::is_ok) {
+        // Until the first verdict, nothing says how far the nodes are from each other.
+        true => answers.health.is_empty() && open.iter().any(|(q, _)| *q == Question::Health),
+        false => !open.is_empty(),
+    };
+    let members = answers.health.values().flat_map(|health| &health.members);
+    let links = members.flat_map(|member| &member.report).flat_map(|report| &report.links);
+    let longest = links.filter(|link| !link.failing).filter_map(|link| link.round_trip_us).max();
+    let apart = Duration::from_micros(longest.unwrap_or(0)) * ROUND_TRIPS;
+    let least = if is_unmeasured { within.max(FAR_WITHIN) } else { within };
+    (least + (distance + apart).saturating_sub(NEAR)).min(WAIT_MAX)
+}
+
+/// The leader among nodes that answered: one that says so itself, and in the latest term. One that
+/// has just been elected names its predecessor for a moment, and does not count yet.
+pub(crate) fn leader(seen: &[NodeStatus]) -> Option<&NodeStatus> {
+    let leads = |s: &&NodeStatus| s.role == Role::Leader && s.header.leader_id == s.header.node_id;
+    seen.iter().filter(leads).max_by_key(|s| s.header.term)
+}
+
+/// The last thing that an endpoint met, in few words.
+fn reason(error: &Error) -> String {
+    match error.cause().and_then(|cause| cause.attempts.last()) {
+        Some(attempt) => attempt.message.clone(),
+        None => error.to_string(),
+    }
+}
+
+/// What a node says that it is.
+pub(crate) fn role_name(status: &NodeStatus) -> &'static str {
+    match status.role {
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Learner => "learner",
+        Role::Unknown => "unknown",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! How long a probe waits.
+
+    use super::*;
+    use crate::cluster::status::testing::{Scene, link};
+
+    #[test]
+    fn waits_follow_the_distance() {
+        let ms = Duration::from_millis;
+        let open = |question| BTreeSet::from([(question, "a:1".to_owned())]);
+        let wait = |answers: &Answers, open, distance| wait(answers, &open, ms(850), ms(distance));
+        assert_eq!(wait(&Answers::default(), open(Question::Status), 0), FAR_WITHIN);
+        let mut scene = Scene::healthy();
+        let unjudged = Answers { health: BTreeMap::new(), ..scene.answers() };
+        assert_eq!(wait(&unjudged, open(Question::Health), 0), FAR_WITHIN);
+        assert_eq!(wait(&unjudged, open(Question::Status), 100), ms(850));
+        assert_eq!(wait(&unjudged, open(Question::Status), 2_700), ms(3_450));
+        assert_eq!(wait(&unjudged, open(Question::Status), 60_000), WAIT_MAX);
+        scene.report(1).links[1] = link(3, 300_000);
+        assert_eq!(wait(&scene.answers(), open(Question::Status), 0), ms(1_650));
+    }
+}

@@ -1,0 +1,91 @@
+//! Whether anything listens where the cluster is said to be.
+//!
+//! The client library tries for as long as a call may take, because a cluster that elects a leader, or a node
+//! that restarts, answers in a moment. Mostly, however, nobody listens because no node runs, and a person should
+//! not wait 10 s to hear that. A node that restarts in good order is away for some 30 ms; a node that starts
+//! listens before it does anything slow. So endpoints that all refuse connections for [`REFUSED_MAX`] count as
+//! gone.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::probe::Probe;
+use super::status;
+use crate::output::{Code, Outcome};
+
+/// How long all endpoints may refuse connections.
+const REFUSED_MAX: Duration = Duration::from_millis(500);
+/// Pause between two tries.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Returns when something listens at one of the endpoints, or might: silence is for the call to wait for.
+pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
+    let begin = Instant::now();
+    // A machine that is off answers nothing at all, and the system tries it for two minutes.
+    while timeout(REFUSED_MAX, is_refused(endpoints)).await == Ok(true) {
+        if begin.elapsed() < REFUSED_MAX {
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
+        // What status would say; a node that has come up meanwhile is there to be asked.
+        let failure = status::look(&Probe::new(endpoints)).await.failure();
+        return failure.filter(|failure| failure.code == Code::Unreachable).map_or(Ok(()), Err);
+    }
+    Ok(())
+}
+
+/// Whether every endpoint refuses connections, or has a name that does not exist.
+async fn is_refused(endpoints: &[String]) -> bool {
+    let mut tries: JoinSet<_> = endpoints.iter().cloned().map(TcpStream::connect).collect();
+    while let Some(tried) = tries.join_next().await {
+        if !matches!(&tried, Ok(Err(error)) if is_refusal(error)) {
+            return false;
+        }
+    }
+    true
+}
+
+fn is_refusal(error: &io::Error) -> bool {
+    // A lookup that fails has no kind of its own.
+    error.kind() == io::ErrorKind::ConnectionRefused || error.raw_os_error().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    //! Whom to wait for.
+    use super::*;
+
+    #[tokio::test]
+    async fn nobody_is_waited_for_where_nothing_listens() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let there = listener.local_addr().unwrap().to_string();
+        // Of the privileged ports, nothing has this one (RFC 1078, historic).
+        let gone = "127.0.0.1:1".to_owned();
+        assert_eq!(check(&[gone.clone(), there]).await, Ok(()));
+        let begin = Instant::now();
+        let failure = check(&[gone, "nobody.invalid:7480".to_owned()]).await.unwrap_err();
+        assert_eq!(failure.code, Code::Unreachable);
+        assert!(begin.elapsed() >= REFUSED_MAX);
+    }
+
+    #[tokio::test]
+    async fn silence_is_left_to_the_call() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let silent = listener.local_addr().unwrap();
+        // Beyond its backlog, a listener that accepts nothing drops what comes (listen(2)).
+        let mut connected = Vec::new();
+        while let Ok(more) = timeout(PAUSE * 5, TcpStream::connect(silent)).await {
+            connected.push(more.unwrap());
+        }
+        let endpoints = ["127.0.0.1:1".to_owned(), silent.to_string()];
+        // The system would try to connect for two minutes.
+        let checked = timeout(Duration::from_secs(60), check(&endpoints)).await;
+        assert_eq!(checked.expect("it waits for the silent one"), Ok(()));
+    }
+}

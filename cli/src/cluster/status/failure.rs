@@ -1,0 +1,99 @@
+//! The errors that a verdict can be: no quorum, nobody there, or two clusters.
+//!
+//! Invariant: the help mentions lost disks, which leads to `recover`, only if moved nodes are waiting, or if a majority
+//! of the voters answers neither the caller nor the node that judges, and the caller reaches that node at its own address.
+
+use std::collections::BTreeMap;
+
+use super::{Assessment, Verdict};
+use crate::output::{Code, Failure};
+use crate::words::{listed, node_name};
+
+/// What to do when nobody answers.
+pub(crate) const UNREACHABLE_HELP: &str =
+    "start a local cluster with holdfast up, or say where the cluster is: --endpoints host:port";
+
+impl Assessment {
+    /// The error that this is, if it is one.
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        if !self.strangers.is_empty() {
+            return Some(self.two_clusters());
+        }
+        match self.verdict {
+            Verdict::Healthy | Verdict::Degraded => None,
+            Verdict::NoQuorum => Some(self.no_quorum()),
+            Verdict::Unreachable => Some(self.unreachable()),
+        }
+    }
+
+    fn two_clusters(&self) -> Failure {
+        let mut clusters: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let ours = self.reference.as_ref().map_or("", |known| &known.header.cluster_id);
+        let answering = self.nodes.iter().filter(|node| node.status.is_some());
+        for (cluster, endpoint) in answering
+            .map(|node| (ours, &node.endpoint))
+            .chain(self.strangers.iter().map(|(endpoint, cluster)| (&**cluster, endpoint)))
+        {
+            clusters.entry(cluster).or_default().push(endpoint.clone());
+        }
+        let causes = clusters.iter().map(|(cluster, endpoints)| {
+            let verb = if endpoints.len() == 1 { "belongs" } else { "belong" };
+            format!("{} {verb} to cluster {cluster}", listed(endpoints, "and"))
+        });
+        let causes: Vec<String> = causes.collect();
+        Failure::new(Code::ForeignCluster, "nodes of different clusters answer")
+            .cause(causes.join("; "))
+            .help(
+                "name endpoints of one cluster only. If a node was meant to be in the other cluster, start \
+                 it with an empty --data-dir and --join HOST:PORT of a member",
+            )
+    }
+
+    /// Nodes answer that know of no member, not even themselves.
+    fn heard_from_nobody(&self) -> Failure {
+        let answering = self.nodes.iter().filter(|node| node.status.is_some());
+        let answering: Vec<String> =
+            answering.map(|node| format!("{} ({})", node.name(), node.endpoint)).collect();
+        let (verb, it) = if answering.len() == 1 { ("has", "it") } else { ("have", "them") };
+        Failure::new(Code::NoQuorum, "the cluster cannot commit writes")
+            .cause(format!("{} {verb} not heard from any member", listed(&answering, "and")))
+            .help(format!(
+                "start the other nodes of the cluster, or start {it} with --join HOST:PORT of a member"
+            ))
+    }
+
+    fn no_quorum(&self) -> Failure {
+        let Some(outage) = self.cluster().outage(self.doubt()) else {
+            return self.heard_from_nobody();
+        };
+        Failure::new(Code::NoQuorum, outage.what).cause(outage.cause).help(outage.help)
+    }
+
+    /// Why the missing voters may have a quorum that the caller cannot see.
+    fn doubt(&self) -> Option<String> {
+        let known = self.reference.as_ref()?;
+        let (id, leader) = (known.header.node_id, known.header.leader_id);
+        let name = node_name(id);
+        if self.judge.is_none() && known.ready && leader != id {
+            let leader = node_name(leader);
+            return Some(format!("{name} follows {leader}, but an older release cannot tell more"));
+        }
+        let is_direct = self.nodes.iter().any(|node| self.answering.contains(&node.endpoint));
+        (!is_direct).then(|| format!("{name} answers through a proxy, and may only be cut off"))
+    }
+
+    fn unreachable(&self) -> Failure {
+        let tried: Vec<String> = self
+            .nodes
+            .iter()
+            .map(|node| format!("{}: {}", node.endpoint, node.reason.clone().unwrap_or_default()))
+            .collect();
+        if tried.iter().any(|line| line.contains("waiting to join a cluster: ")) {
+            let failure = Failure::new(Code::Unreachable, "no member of a cluster answered");
+            return tried.into_iter().fold(failure, Failure::and_cause);
+        }
+        Failure::new(Code::Unreachable, "no node answered")
+            .cause(tried.join("; "))
+            .help(UNREACHABLE_HELP)
+    }
+}

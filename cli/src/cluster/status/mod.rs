@@ -1,0 +1,418 @@
+//! One verdict on a cluster: healthy, degraded, no quorum, or nobody there.
+//!
+//! The nodes judge the cluster, and any one that answers is enough. This module chooses among their verdicts, and
+//! adds what only the caller knows: whom it reaches, and whether two clusters answer. Nodes of older releases
+//! cannot judge; `fallback` then does it from the status of each node.
+//!
+//! No answer needs a quorum, so on one machine the verdict comes in under a second. A cluster that has lost its
+//! leader a moment ago is looked at again until that second is nearly over, because an election takes half of it.
+//!
+//! Invariants: the verdict follows from the answers alone ([`assess`] is pure), and each one has its exit code:
+//! 0, 6, 4, 3. If nodes of two clusters answer, that is an error whatever the verdict: 8.
+
+mod failure;
+mod fallback;
+pub(crate) mod json;
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
+pub(crate) mod text;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_client::health::{self, BrokenLink, ClusterHealth, Link, NodeReport};
+use holdfast_node::diagnosis::{self, Cluster};
+
+use super::probe::{self, Answers, Member, NodeStatus, Probe, Seen};
+use crate::output::Exit;
+use crate::words::node_name;
+
+pub(crate) use holdfast_node::diagnosis::State;
+
+pub(crate) use failure::UNREACHABLE_HELP;
+
+/// All looks at near nodes together take no longer.
+const LOOK_WITHIN: Duration = Duration::from_millis(850);
+
+/// The verdict, in one word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// Every member follows the leader and has caught up, and no alarm is raised.
+    Healthy,
+    /// Writes work, but something is wrong.
+    Degraded,
+    /// Nodes answer, but the cluster cannot write.
+    NoQuorum,
+    /// No node answers.
+    Unreachable,
+}
+
+/// A member of the cluster, or an endpoint at which nobody answers.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct NodeView {
+    /// Its number; none if nobody knows who should answer there.
+    pub(crate) id: Option<u64>,
+    /// Where it was asked.
+    pub(crate) endpoint: String,
+    /// Where other nodes reach it; empty if that is not known.
+    pub(crate) peer_endpoint: String,
+    /// Whether it votes.
+    pub(crate) voter: bool,
+    /// What it said to the caller.
+    pub(crate) status: Option<NodeStatus>,
+    /// Why it said nothing to the caller.
+    pub(crate) reason: Option<String>,
+    /// How the cluster sees it.
+    pub(crate) state: State,
+    /// The cause of that state, if the nodes tell one.
+    pub(crate) problem: Option<String>,
+    /// For how long it has been silent, if that is known.
+    pub(crate) silent: Option<Duration>,
+    /// Its latest report, from whichever node has it.
+    pub(crate) report: Option<NodeReport>,
+}
+
+/// All that the verdict rests on.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Assessment {
+    /// In one word.
+    pub(crate) verdict: Verdict,
+    /// The node whose verdict this is; `None` if no node could judge.
+    pub(crate) judge: Option<u64>,
+    /// The members in order of their numbers; without any answer, the endpoints that were asked.
+    pub(crate) nodes: Vec<NodeView>,
+    /// The leader's own status, or that of the node that knows most.
+    pub(crate) reference: Option<NodeStatus>,
+    /// The leader, if writes work.
+    pub(crate) leader: Option<u64>,
+    /// The latest term; 0 if no node answers.
+    pub(crate) term: u64,
+    /// How many voters may fail now.
+    pub(crate) can_lose: usize,
+    /// What nodes complain about: who, and what.
+    pub(crate) alarms: Vec<(u64, String)>,
+    /// Links that fail although the leader reaches both ends.
+    pub(crate) broken_links: Vec<BrokenLink>,
+    /// Where nodes of other clusters answer, and of which.
+    pub(crate) strangers: Vec<(String, String)>,
+    /// Where nodes of this cluster have answered. Behind a proxy, these are not the members' own endpoints.
+    pub(crate) answering: Vec<String>,
+}
+
+/// Asks all nodes and comes to a verdict.
+pub(crate) async fn look(probe: &Probe) -> Assessment {
+    let is_settled = |answers: &Answers, has_all| has_all && assess(answers).is_settled();
+    assess(&probe.verdicts(LOOK_WITHIN, is_settled).await)
+}
+
+/// The verdict over what came back from each endpoint.
+pub(crate) fn assess(answers: &Answers) -> Assessment {
+    let mut assessment = collect(&answers.seen);
+    let verdicts: Vec<(u64, &ClusterHealth)> = (assessment.answering.iter())
+        .filter_map(|at| Some((answers.seen.get(at)?.as_ref().ok()?, answers.health.get(at)?)))
+        .map(|(status, health)| (status.header.node_id, health))
+        .collect();
+    for node in &mut assessment.nodes {
+        let members = verdicts.iter().flat_map(|(_, health)| &health.members);
+        let reports = members.filter(|m| Some(m.node_id) == node.id).flat_map(|m| &m.report);
+        node.report = reports.min_by_key(|report| report.age_ms).cloned();
+    }
+    fallback::judge(&mut assessment);
+    let best = best(&verdicts);
+    // A node that is cut off finds no quorum, while a leader of an older release cannot contradict it.
+    let is_old = |(judge, health): &(u64, &ClusterHealth)| {
+        Some(*judge) == assessment.leader && !judges(health)
+    };
+    let old_node_leads = verdicts.iter().any(is_old);
+    if let Some((judge, health)) = best
+        && !(old_node_leads && health.verdict() == health::Verdict::NoQuorum)
+        && assessment.voters().count() > 0
+    {
+        assessment.adopt(judge, health);
+    }
+    assessment.add_alarms();
+    assessment
+}
+
+/// The verdict to trust, and its node: one with a quorum and the highest term.
+fn best<'a>(verdicts: &[(u64, &'a ClusterHealth)]) -> Option<(u64, &'a ClusterHealth)> {
+    let given = || verdicts.iter().copied().filter(|(_, health)| judges(health));
+    // A leader knows sooner than its followers that it has lost its majority.
+    let is_hearsay = |(judge, health): &(u64, &ClusterHealth)| {
+        let leader = given().find(|(id, _)| *id == health.leader_id && id != judge);
+        leader.is_some_and(|(_, own)| own.term >= health.term)
+    };
+    given().max_by_key(|verdict @ (_, health)| {
+        (!is_hearsay(verdict), health.verdict() != health::Verdict::NoQuorum, health.term)
+    })
+}
+
+fn judges(health: &ClusterHealth) -> bool {
+    health.verdict() != health::Verdict::Unspecified
+}
+
+/// Sorts the answers by cluster and member; judges nothing yet.
+fn collect(seen: &BTreeMap<String, Seen>) -> Assessment {
+    let statuses = || seen.values().flatten();
+    let ready: Vec<NodeStatus> = statuses().filter(|status| status.ready).cloned().collect();
+    let knows_most = || statuses().max_by_key(|s| (s.header.term, s.applied_index));
+    let reference = probe::leader(&ready).or_else(knows_most);
+    let is_ours =
+        |s: &NodeStatus| reference.is_some_and(|r| r.header.cluster_id == s.header.cluster_id);
+    let (ours, strangers): (Vec<_>, Vec<_>) = seen
+        .iter()
+        .filter_map(|(endpoint, answer)| Some((endpoint, answer.as_ref().ok()?)))
+        .partition(|(_, status)| is_ours(status));
+    let view = |member: &Member| {
+        let status = ours.iter().find(|(_, status)| status.header.node_id == member.node_id);
+        let reason = seen.get(&member.client_endpoint).and_then(|seen| seen.as_ref().err());
+        NodeView::of_member(member, status.map(|(_, status)| *status), reason)
+    };
+    let mut nodes: Vec<NodeView> = reference.iter().flat_map(|r| &r.members).map(view).collect();
+    if nodes.is_empty() {
+        // A node that has heard from nobody does not even know itself as a member.
+        nodes = seen.iter().map(|(endpoint, answer)| NodeView::at(endpoint, answer)).collect();
+    }
+    nodes.sort_by_key(|node| node.id);
+    let foreign = |s: &NodeStatus| format!("answers for another cluster, {}", s.header.cluster_id);
+    Assessment {
+        verdict: if reference.is_some() { Verdict::NoQuorum } else { Verdict::Unreachable },
+        judge: None,
+        nodes,
+        leader: None,
+        term: reference.map_or(0, |status| status.header.term),
+        reference: reference.cloned(),
+        can_lose: 0,
+        alarms: strangers.iter().map(|(_, s)| (s.header.node_id, foreign(s))).collect(),
+        broken_links: Vec::new(),
+        strangers: (strangers.into_iter())
+            .map(|(endpoint, status)| (endpoint.clone(), status.header.cluster_id.clone()))
+            .collect(),
+        answering: ours.into_iter().map(|(endpoint, _)| endpoint.clone()).collect(),
+    }
+}
+
+impl Verdict {
+    /// As JSON spells it.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::NoQuorum => "no-quorum",
+            Self::Unreachable => "unreachable",
+        }
+    }
+
+    /// What `status` exits with.
+    const fn exit(self) -> Exit {
+        match self {
+            Self::Healthy => Exit::Done,
+            Self::Degraded => Exit::Degraded,
+            Self::NoQuorum => Exit::CannotWrite,
+            Self::Unreachable => Exit::Unreachable,
+        }
+    }
+}
+
+impl Assessment {
+    /// What `status` exits with.
+    pub(crate) fn exit(&self) -> Exit {
+        self.failure().map_or(self.verdict.exit(), |failure| failure.code.exit())
+    }
+
+    /// The facts that are put into words.
+    pub(crate) fn cluster(&self) -> Cluster {
+        Cluster {
+            verdict: match self.verdict {
+                Verdict::Healthy => health::Verdict::Healthy,
+                Verdict::Degraded => health::Verdict::Degraded,
+                Verdict::NoQuorum | Verdict::Unreachable => health::Verdict::NoQuorum,
+            },
+            judge: self.judge,
+            leader: self.leader,
+            can_lose: self.can_lose,
+            nodes: self.nodes.iter().map(NodeView::member).collect(),
+            alarms: self.alarms.clone(),
+            broken_links: self.broken_links.len(),
+        }
+    }
+
+    /// What makes it degraded, in a few words.
+    pub(crate) fn troubles(&self) -> String {
+        self.cluster().troubles()
+    }
+
+    /// The member with this id.
+    pub(crate) fn node(&self, id: u64) -> Option<&NodeView> {
+        self.nodes.iter().find(|node| node.id == Some(id))
+    }
+
+    /// The voters.
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &NodeView> {
+        self.nodes.iter().filter(|node| node.voter)
+    }
+
+    /// How many voters answered the caller.
+    pub(crate) fn voters_answering(&self) -> usize {
+        self.voters().filter(|node| node.status.is_some()).count()
+    }
+
+    /// How many voters lead, or follow and have caught up.
+    pub(crate) fn voters_sound(&self) -> usize {
+        self.voters().filter(|node| node.state == State::Sound).count()
+    }
+
+    /// Every link that is reported, with the id of the node that calls.
+    pub(crate) fn links(&self) -> impl Iterator<Item = (u64, &Link)> {
+        let reports = self.nodes.iter().flat_map(|node| &node.report);
+        reports.flat_map(|report| report.links.iter().map(|link| (report.node_id, link)))
+    }
+
+    /// The members that other nodes reach, and the caller does not.
+    pub(crate) fn out_of_reach(&self) -> impl Iterator<Item = &NodeView> {
+        self.nodes.iter().filter(|node| node.status.is_none() && node.state != State::Silent)
+    }
+
+    /// How many voters are a majority.
+    pub(crate) fn quorum(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    /// Lists the alarms of all members, also of older releases, whose alarms the other nodes do not know.
+    fn add_alarms(&mut self) {
+        let own = self.nodes.iter().filter_map(|node| Some((node.id?, node.alarms())));
+        let own = own.flat_map(|(id, alarms)| alarms.iter().map(move |text| (id, text.clone())));
+        self.alarms.splice(..0, own);
+        if self.verdict == Verdict::Healthy && !self.alarms.is_empty() {
+            self.verdict = Verdict::Degraded;
+        }
+    }
+
+    /// Takes over the verdict of a node.
+    fn adopt(&mut self, judge: u64, health: &ClusterHealth) {
+        for node in &mut self.nodes {
+            // A member that has joined between two answers keeps the state that the caller has seen.
+            let Some(member) = health.members.iter().find(|m| Some(m.node_id) == node.id) else {
+                continue;
+            };
+            node.voter = member.voter;
+            node.state = member.state().into();
+            node.problem = Some(member.problem.clone()).filter(|problem| !problem.is_empty());
+            node.silent =
+                (node.state == State::Silent).then(|| Duration::from_millis(member.silent_ms));
+            // The verdict rests on this report, so the alarms that are shown should too.
+            node.report = member.report.clone().or(node.report.take());
+        }
+        // The judge does not know of a slow disk on a member that does not report.
+        let is_unknown = |v: &&NodeView| v.report.is_none() && v.state == State::Sound;
+        let slow = self.voters().filter(is_unknown).filter(|v| v.has_slow_disk()).count();
+        self.can_lose = (health.can_lose as usize).saturating_sub(slow);
+        self.verdict = match health.verdict() {
+            health::Verdict::Healthy => Verdict::Healthy,
+            health::Verdict::Degraded => Verdict::Degraded,
+            health::Verdict::NoQuorum | health::Verdict::Unspecified => Verdict::NoQuorum,
+        };
+        self.leader = (self.verdict != Verdict::NoQuorum).then_some(health.leader_id);
+        (self.judge, self.term) = (Some(judge), health.term);
+        self.broken_links.clone_from(&health.broken_links);
+    }
+
+    /// Whether looking again could not show something better in a moment.
+    fn is_settled(&self) -> bool {
+        // The leader needs a heartbeat to notice that a node has died.
+        let fails = |node: &NodeView| {
+            self.links().any(|(_, link)| link.failing && Some(link.node_id) == node.id)
+        };
+        match self.verdict {
+            Verdict::Healthy | Verdict::Degraded if self.out_of_reach().any(fails) => false,
+            Verdict::Healthy | Verdict::Unreachable => true,
+            // A node that has just started, or has just been healed, follows in a moment.
+            Verdict::Degraded => {
+                let is_apart = |node: &NodeView| node.runs() && node.state != State::Sound;
+                let leader = self.leader.and_then(|id| self.node(id));
+                let is_sure = self.judge.is_some()
+                    || leader.is_some_and(NodeView::runs)
+                        && self.voters_answering() >= self.quorum();
+                is_sure && !self.nodes.iter().any(is_apart)
+            }
+            // Those that run may be about to elect; too few of them never will.
+            Verdict::NoQuorum => self.voters().filter(|node| node.runs()).count() < self.quorum(),
+        }
+    }
+}
+
+impl NodeView {
+    /// Its name, or else its endpoint.
+    pub(crate) fn name(&self) -> String {
+        self.id.map_or_else(|| self.endpoint.clone(), node_name)
+    }
+
+    /// Whether it answers the caller or other nodes.
+    pub(crate) fn runs(&self) -> bool {
+        self.status.is_some() || self.state != State::Silent
+    }
+
+    /// Its release, if it has told anybody.
+    pub(crate) fn version(&self) -> Option<&str> {
+        let reported = self.report.as_ref().map(|report| &*report.version);
+        self.status.as_ref().map(|status| &*status.version).or(reported)
+    }
+
+    /// The facts that are put into words.
+    pub(crate) fn member(&self) -> diagnosis::Member {
+        diagnosis::Member {
+            id: self.id,
+            name: self.name(),
+            peer_endpoint: self.peer_endpoint.clone(),
+            voter: self.voter,
+            state: self.state,
+            answers_caller: self.status.is_some(),
+            problem: self.problem.clone().or_else(|| self.reason.clone()),
+            silent: self.silent,
+            version: self.version().map(str::to_owned),
+            report: self.report.clone(),
+        }
+    }
+
+    fn alarms(&self) -> &[String] {
+        let reported = self.report.as_ref().map(|report| &report.alarms);
+        reported.or(self.status.as_ref().map(|status| &status.alarms)).map_or(&[], |alarms| alarms)
+    }
+
+    fn has_slow_disk(&self) -> bool {
+        self.alarms().iter().any(|alarm| alarm.starts_with("disk-slow:"))
+    }
+
+    fn of_member(member: &Member, status: Option<&NodeStatus>, reason: Option<&String>) -> Self {
+        Self {
+            id: Some(member.node_id),
+            endpoint: member.client_endpoint.clone(),
+            peer_endpoint: member.peer_endpoint.clone(),
+            voter: member.voter,
+            status: status.cloned(),
+            reason: reason.filter(|_| status.is_none()).cloned(),
+            state: if status.is_some() { State::NotReady } else { State::Silent },
+            problem: None,
+            silent: member.silent.filter(|_| status.is_none()),
+            report: None,
+        }
+    }
+
+    /// An endpoint that no list of members has.
+    fn at(endpoint: &str, answer: &Seen) -> Self {
+        Self {
+            id: answer.as_ref().ok().map(|status| status.header.node_id),
+            endpoint: endpoint.to_owned(),
+            peer_endpoint: String::new(),
+            voter: false,
+            status: answer.as_ref().ok().cloned(),
+            reason: answer.as_ref().err().cloned(),
+            state: if answer.is_ok() { State::NotReady } else { State::Silent },
+            problem: None,
+            silent: None,
+            report: None,
+        }
+    }
+}

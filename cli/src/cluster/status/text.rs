@@ -1,0 +1,108 @@
+//! The verdict for people, while writes work.
+
+use std::time::Duration;
+
+use holdfast_node::diagnosis::round_trip;
+
+use super::{Assessment, NodeView};
+use crate::output::{one_line, table, table_text};
+use crate::words::{clock_time, counted, fine, human, listed, node_name};
+
+/// The verdict, a summary, and a line for everything that is wrong.
+pub(crate) fn text(assessment: &Assessment) -> String {
+    let cluster = assessment.cluster();
+    let mut lines = vec![cluster.headline(), summary(assessment)];
+    for node in &assessment.nodes {
+        lines.extend(node.problem.is_some().then(|| cluster.trouble(&node.member())));
+    }
+    for (node, alarm) in &assessment.alarms {
+        lines.push(format!("alarm {}: {alarm}", node_name(*node)));
+    }
+    lines.extend(out_of_reach(assessment));
+    let mut lines: Vec<String> = lines.iter().map(|line| one_line(line)).collect();
+    match assessment.links().any(|(_, link)| link.failing) {
+        true => lines.push(link_table(assessment)),
+        false => lines.extend(link_line(assessment)),
+    }
+    lines.join("\n")
+}
+
+/// The line about the members that only the caller cannot reach.
+pub(crate) fn out_of_reach(assessment: &Assessment) -> Option<String> {
+    let describe = |node: &NodeView| match &node.reason {
+        Some(reason) => format!("{} ({}: {reason})", node.name(), node.endpoint),
+        None => format!("{} ({})", node.name(), node.endpoint),
+    };
+    let nodes: Vec<String> = assessment.out_of_reach().map(describe).collect();
+    (!nodes.is_empty()).then(|| {
+        format!("not reachable from here, but from the cluster: {}", listed(&nodes, "and"))
+    })
+}
+
+/// Each link with its round trip and its last error.
+pub(crate) fn link_table(assessment: &Assessment) -> String {
+    let mut rows = table(&["FROM", "TO", "ROUND TRIP", "LINK", "LAST ERROR"]);
+    for (from, link) in assessment.links() {
+        let state = if link.failing { "failing" } else { "working" };
+        rows.add_row([
+            node_name(from),
+            node_name(link.node_id),
+            round_trip(link).map_or("-".to_owned(), fine),
+            format!("{state} for {}", human(Duration::from_millis(link.since_ms))),
+            if link.last_error.is_empty() { "-".to_owned() } else { link.last_error.clone() },
+        ]);
+    }
+    table_text(&rows)
+}
+
+impl Assessment {
+    /// When the leader was elected, as it says itself, else as any node says; 0 if none does.
+    pub(super) fn leader_since_unix_ms(&self) -> u64 {
+        let told = |node: &NodeView| node.status.as_ref().map(|s| s.leader_since_unix_ms);
+        let leader = self.leader.and_then(|id| self.node(id));
+        leader
+            .into_iter()
+            .chain(&self.nodes)
+            .filter_map(told)
+            .find(|since| *since != 0)
+            .unwrap_or(0)
+    }
+}
+
+/// "leader n2 since 18:31:04 (term 7) · 3 of 3 voters · …"
+fn summary(assessment: &Assessment) -> String {
+    let mut parts = Vec::new();
+    if let Some(leader) = assessment.leader {
+        let since = match assessment.leader_since_unix_ms() {
+            0 => String::new(),
+            since => format!(" since {}", clock_time(since)),
+        };
+        parts.push(format!("leader {}{since} (term {})", node_name(leader), assessment.term));
+    }
+    let voters = assessment.voters().count();
+    parts.push(format!("{} of {voters} voters", assessment.voters_sound()));
+    let learners = assessment.nodes.len() - voters;
+    if learners > 0 {
+        parts.push(counted(learners, "learner"));
+    }
+    if let Some(known) = &assessment.reference {
+        let (owned, all) = (known.change_sources_owned, known.change_sources);
+        parts.push(format!("change sources {owned} of {all} owned"));
+        parts.push(format!("masters {} alive", known.masters_alive));
+    }
+    parts.join(" · ")
+}
+
+/// "round trips n1-n2 0.3 ms · n1-n3 160 ms · n2-n3 161 ms": the slower direction of each pair.
+fn link_line(assessment: &Assessment) -> Option<String> {
+    let mut pairs = std::collections::BTreeMap::new();
+    for (from, link) in assessment.links() {
+        let Some(took) = round_trip(link) else { continue };
+        let pair = pairs.entry((from.min(link.node_id), from.max(link.node_id))).or_insert(took);
+        *pair = took.max(*pair);
+    }
+    let describe =
+        |((one, other), took)| format!("{}-{} {}", node_name(one), node_name(other), fine(took));
+    let pairs: Vec<String> = pairs.into_iter().map(describe).collect();
+    (!pairs.is_empty()).then(|| format!("round trips {}", pairs.join(" · ")))
+}

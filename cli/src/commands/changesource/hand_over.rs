@@ -1,0 +1,203 @@
+//! `holdfast changesource move`: a change source goes from its owner to the master that is named.
+//!
+//! A change source that becomes free goes to the first master in line, and nobody can overtake. So a move first
+//! puts the masters that wait before the named one behind it, and then takes the change source from its owner.
+//! The cluster gives it to the named master in the next step.
+//!
+//! Invariants:
+//! - Nothing changes unless the named master waits for the change source under a live lease. The one exception are
+//!   claims by hand: if the owner has no lease and nobody waits, any master that the cluster knows can have it.
+//! - The owner loses it only under the fence that was looked at, so a master that got it meanwhile keeps it.
+//!
+//! A master that is put behind another one is out of the line between two calls, for about a millisecond. If this
+//! command is killed just then, that master waits in vain until its lease or its watch begins anew.
+
+use std::time::{Duration, Instant};
+
+use holdfast_client::{ChangeSource, Error, Master};
+
+use super::claim::{find, granted, hold, say_granted};
+use crate::cluster::Connection;
+use crate::output::{Code, Failure, Outcome, Output, shell};
+use crate::words::nearest;
+
+/// Pause before looking again whether the new owner has it.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
+
+/// Carries out `holdfast changesource move`.
+pub(super) async fn run(
+    connection: &Connection,
+    name: &str,
+    master: &str,
+    output: Output,
+) -> Outcome<()> {
+    let deadline = Instant::now() + connection.client.call_timeout();
+    let mut has_moved = false;
+    let mut source = find(connection, name).await?;
+    loop {
+        // In this order, a master that has left the line because it was its turn is seen as the owner.
+        let line = line(connection, source.id).await?;
+        source = find(connection, name).await?;
+        let owner = source.claimant.as_ref();
+        if let Some(owner) = owner.filter(|owner| owner.master_name == master) {
+            say_moved(output, name, master, owner.token, has_moved);
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(came_between(&source, master));
+        }
+        let Some(place) = line.iter().position(|waiting| waiting.name == master) else {
+            return by_hand(connection, &source, &line, master, output).await;
+        };
+        for ahead in &line[..place] {
+            put_behind(connection, source.id, ahead).await?;
+        }
+        if let Some(owner) = owner {
+            let sources = connection.client.change_sources();
+            has_moved |= connection.call(sources.release(source.id, owner.token)).await?;
+        }
+        tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+    }
+}
+
+fn say_moved(output: Output, name: &str, master: &str, fence: u64, has_moved: bool) {
+    match has_moved {
+        true => say_granted(output, "moved", name, master, fence),
+        false => say_granted(output, "unchanged", name, master, fence),
+    }
+}
+
+/// The masters that wait for a change source, in the order in which they will get it.
+async fn line(connection: &Connection, source: i64) -> Outcome<Vec<Master>> {
+    let leases = connection.call(connection.client.change_sources().waiting(source)).await?;
+    let Some(leases) = leases else {
+        let what = "the node that answers does not say which masters wait";
+        return Err(Failure::new(Code::Refused, what)
+            .cause("it is of an older release")
+            .help("nothing was changed; upgrade all nodes, then repeat"));
+    };
+    if leases.is_empty() {
+        return Ok(Vec::new());
+    }
+    let masters = connection.call(connection.client.masters().list()).await?;
+    let of_lease = |lease| masters.iter().find(|master| master.lease == Some(lease)).cloned();
+    Ok(leases.into_iter().filter_map(of_lease).collect())
+}
+
+/// Moves a master to the end of the line.
+async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Outcome<()> {
+    let Some(lease) = master.lease else { return Ok(()) };
+    let sources = connection.client.change_sources();
+    let moved = async {
+        if sources.stop_awaiting(lease, source).await? {
+            sources.await_claim(lease, source).await?;
+        }
+        Ok(())
+    };
+    match moved.await {
+        // It has gone, and its place with it.
+        Err(Error::Refused { reason, .. }) if reason == "LEASE_LOST" => Ok(()),
+        result => connection.ok(result).await,
+    }
+}
+
+/// A move to a master that does not wait: possible between claims by hand only.
+async fn by_hand(
+    connection: &Connection,
+    source: &ChangeSource,
+    line: &[Master],
+    master: &str,
+    output: Output,
+) -> Outcome<()> {
+    let owner = source.claimant.as_ref().filter(|owner| owner.lease.is_none());
+    let masters = connection.call(connection.client.masters().list()).await?;
+    let known = masters.iter().find(|known| known.name == master);
+    let (Some(owner), Some(known), []) = (owner, known, line) else {
+        return Err(not_waiting(source, line, master));
+    };
+    let sources = connection.client.change_sources();
+    connection.call(sources.release(source.id, owner.token)).await?;
+    let claimed = connection.call(sources.set_master(source.id, known.id)).await?;
+    let fence = granted(&source.name, master, claimed)?;
+    say_granted(output, "moved", &source.name, master, fence);
+    Ok(())
+}
+
+fn not_waiting(source: &ChangeSource, line: &[Master], master: &str) -> Failure {
+    let name = &source.name;
+    let stays = match &source.claimant {
+        Some(owner) => format!("{name} stays with {} ({})", owner.master_name, hold(owner)),
+        None => format!("{name} stays free"),
+    };
+    let waiting: Vec<&str> = line.iter().map(|waiting| waiting.name.as_str()).collect();
+    let failure = Failure::new(Code::NotWaiting, format!("{stays}: {master} does not wait for it"))
+        .field("candidates", waiting.join(","));
+    match nearest(master, waiting.iter().copied()).or(waiting.first().copied()) {
+        Some(candidate) => failure
+            .cause(format!("these masters wait for it: {}", waiting.join(", ")))
+            .help(shell::command("changesource move", &[name, candidate], &[])),
+        None => failure.cause("no live master waits for it").help(format!(
+            "start {master}. To claim by hand, without a lease: {} && {}",
+            shell::command("changesource release", &[name], &[]),
+            shell::command("changesource claim", &[name], &[&shell::option("--as", master)]),
+        )),
+    }
+}
+
+fn came_between(source: &ChangeSource, master: &str) -> Failure {
+    let name = &source.name;
+    let failure = match &source.claimant {
+        Some(owner) => {
+            let what = format!("{name} went to {}, not to {master}", owner.master_name);
+            Failure::new(Code::Claimed, what).cause("masters came and went meanwhile")
+        }
+        None => Failure::new(Code::Claimed, format!("{name} is free, but {master} did not get it"))
+            .cause("it may own as many change sources as a master can"),
+    };
+    failure.help("see who waits and who owns what, then repeat: holdfast changesource list")
+}
+
+#[cfg(test)]
+mod tests {
+    //! What is said of a master that cannot have a change source.
+
+    use holdfast_client::Claimant;
+
+    use super::*;
+
+    fn master(name: &str) -> Master {
+        Master {
+            id: 1,
+            name: name.to_owned(),
+            active: true,
+            lease: Some(9),
+            lease_remaining: Duration::from_secs(10),
+            last_active_unix_ms: 0,
+            claims: 0,
+        }
+    }
+
+    #[test]
+    fn candidates_are_named() {
+        let claimant = Claimant {
+            master: 3,
+            master_name: "master-a".to_owned(),
+            token: 12,
+            lease: Some(9),
+            lease_remaining: Duration::from_millis(6_800),
+        };
+        let (id, name) = (5, "git-main".to_owned());
+        let source = ChangeSource { id, name, claimant: Some(claimant), group: None };
+        let line = [master("master-b"), master("master-c")];
+        let failure = not_waiting(&source, &line, "mastr-c");
+        assert_eq!(
+            anstream::adapter::strip_str(&failure.to_text()).to_string(),
+            "error[not-waiting]: git-main stays with master-a (fence 12, lease 6.8 s left): mastr-c does not \
+             wait for it\n  cause: these masters wait for it: master-b, master-c\n   help: holdfast changesource \
+             move git-main master-c"
+        );
+        assert_eq!(failure.code.exit().number(), 1);
+        let nobody = not_waiting(&source, &[], "master-b");
+        assert_eq!(nobody.cause.unwrap(), "no live master waits for it");
+    }
+}

@@ -1,0 +1,195 @@
+//! `holdfast changesource`: lists, claims, moves and groups change sources.
+
+pub(super) mod claim;
+mod group;
+mod hand_over;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use holdfast_client::ChangeSource;
+use serde_json::{Value, json};
+
+use crate::cluster::plugin::{self, SourceReport};
+use crate::cluster::{CallArgs, Connection};
+use crate::output::{Exit, Format, Outcome, Output, Table, table, table_text};
+use crate::words::parse_duration;
+use claim::{claim, owner_cells, release, source_json};
+use group::GroupVerb;
+
+/// The JSON member with the change sources of masters that share a database. They have no id and no fence, which
+/// programs expect of each row of `changesources`.
+const SHARED_MEMBER: &str = "shared_changesources";
+
+#[derive(Debug, Args)]
+pub(crate) struct ChangesourceArgs {
+    #[command(flatten)]
+    pub(crate) call: CallArgs,
+    #[command(subcommand)]
+    pub(crate) verb: ChangesourceVerb,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ChangesourceVerb {
+    /// List the change sources, their owners and their last polls
+    #[command(visible_alias = "ls")]
+    List {
+        /// Only change sources of this master
+        #[arg(long, value_name = "MASTER")]
+        master: Option<String>,
+        /// Only change sources that have an owner
+        #[arg(long, conflicts_with = "free")]
+        owned: bool,
+        /// Only free change sources
+        #[arg(long)]
+        free: bool,
+        /// Only change sources of masters that share a database; -o jsonl lists them only with this flag
+        #[arg(long)]
+        shared: bool,
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// Claim a change source for a master; exit 1 if it is owned
+    Claim {
+        /// The change source; created if it does not exist
+        name: String,
+        /// The new owner; created if it does not exist
+        #[arg(long = "as", value_name = "MASTER")]
+        master: String,
+        /// Let the claim expire after this time [default: it stays until it is released or the master is
+        /// expired]
+        #[arg(long, value_parser = parse_duration)]
+        ttl: Option<Duration>,
+    },
+    /// Release a change source
+    Release {
+        /// The change source
+        name: String,
+        /// Only if it is still owned under this fence; exit 1 otherwise
+        #[arg(long, value_name = "N")]
+        fence: Option<u64>,
+    },
+    /// Move a change source to a live master that waits for it; exit 1 if the master does not
+    Move {
+        /// The change source
+        name: String,
+        /// The new owner, a live master
+        master: String,
+    },
+    /// Manage groups, whose change sources always have one owner
+    Group {
+        #[command(subcommand)]
+        verb: GroupVerb,
+    },
+}
+
+/// Which change sources `list` shows.
+#[derive(Debug, Clone, Copy)]
+struct Filter<'a> {
+    master: Option<&'a str>,
+    /// Only those with an owner, or only those without one.
+    is_owned: Option<bool>,
+    is_shared_only: bool,
+}
+
+/// A change source that the cluster has a record of, and what the plug-in says about it.
+type Recorded<'a> = (&'a ChangeSource, Option<&'a SourceReport>);
+
+/// Carries out `holdfast changesource …`.
+pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit> {
+    let connection = Connection::open(&args.call, output).await?;
+    let done = match &args.verb {
+        ChangesourceVerb::List { master, owned, free, shared, local } => {
+            let is_owned = (*owned || *free).then_some(*owned);
+            let filter = Filter { master: master.as_deref(), is_owned, is_shared_only: *shared };
+            list(&connection.reading(*local), filter, output).await
+        }
+        ChangesourceVerb::Claim { name, master, ttl } => {
+            claim(&connection, name, master, *ttl, output).await
+        }
+        ChangesourceVerb::Release { name, fence } => {
+            release(&connection, name, *fence, output).await
+        }
+        ChangesourceVerb::Move { name, master } => {
+            hand_over::run(&connection, name, master, output).await
+        }
+        ChangesourceVerb::Group { verb } => group::run(&connection, verb, output).await,
+    };
+    connection.close().await;
+    done.map(|()| Exit::Done)
+}
+
+async fn list(connection: &Connection, filter: Filter<'_>, output: Output) -> Outcome<()> {
+    let sources = connection.client.change_sources();
+    let mut found = connection.call(sources.list(None, None)).await?;
+    let reports = connection.call(plugin::read::sources(&connection.client, &found)).await?;
+    if filter.is_shared_only {
+        found.clear();
+    } else if filter.is_owned.is_some() {
+        found = connection.call(sources.list(filter.is_owned, None)).await?;
+    }
+    if let Some(master) = filter.master {
+        found.retain(|s| s.claimant.as_ref().is_some_and(|c| c.master_name == master));
+    }
+    let by_name: BTreeMap<&str, &SourceReport> =
+        reports.iter().map(|report| (report.name.as_str(), report)).collect();
+    let found: Vec<_> = found.iter().map(|s| (s, by_name.get(s.name.as_str()).copied())).collect();
+    let shared: Vec<_> = reports
+        .iter()
+        .filter(|s| s.is_shared)
+        .filter(|s| filter.is_owned.is_none_or(|is_owned| is_owned == s.master.is_some()))
+        .filter(|s| filter.master.is_none_or(|master| s.master.as_deref() == Some(master)))
+        .collect();
+    let (rows, warnings) = list_text(&found, &shared);
+    let with_poll = |(source, report): &Recorded<'_>| {
+        let mut object = source_json(source);
+        object["poll"] = report.map_or(Value::Null, plugin::json::poll);
+        object
+    };
+    let found: Vec<Value> = found.iter().map(with_poll).collect();
+    let shared: Vec<Value> = shared.into_iter().map(plugin::json::source).collect();
+    let schema = "holdfast.changesources/v1";
+    if filter.is_shared_only {
+        output.list("holdfast.changesources.shared/v1", SHARED_MEMBER, &rows, shared);
+    } else if output.format == Format::Jsonl {
+        output.list(schema, "changesources", &rows, found);
+    } else {
+        output.answer_lines(
+            table_text(&rows).lines(),
+            || json!({ "schema": schema, "changesources": found, SHARED_MEMBER: shared }),
+        );
+    }
+    warnings.iter().flat_map(|warning| warning.lines()).for_each(|line| output.note(line));
+    Ok(())
+}
+
+/// The table of `list`, and the warnings about its rows.
+fn list_text(found: &[Recorded<'_>], shared: &[&SourceReport]) -> (Table, Vec<String>) {
+    let none = || "-".to_owned();
+    let mut listed = Vec::new();
+    // After a move to a shared database, the cluster keeps a free record of a source that runs there.
+    for (source, report) in found.iter().filter(|(_, r)| !r.is_some_and(|r| r.is_shared)) {
+        let [owner, fence, left] = owner_cells(source.claimant.as_ref());
+        let group = source.group.clone().unwrap_or_else(none);
+        listed.push((vec![source.name.clone(), owner, fence, left, group], *report));
+    }
+    for report in shared {
+        let owner = report.master.clone().unwrap_or_else(none);
+        listed.push((vec![report.name.clone(), owner, none(), none(), none()], Some(*report)));
+    }
+    let reports: Vec<&SourceReport> = listed.iter().filter_map(|(_, report)| *report).collect();
+    let has_polls = reports.iter().any(|report| report.has_poll());
+    let mut header = vec!["CHANGESOURCE", "OWNER", "FENCE", "LEASE LEFT", "GROUP"];
+    header.extend(has_polls.then_some("LAST POLL"));
+    let mut rows = table(&header);
+    let now = plugin::text::now();
+    for (mut cells, report) in listed {
+        if has_polls {
+            cells.push(report.map_or_else(none, |report| plugin::text::last_poll(report, now)));
+        }
+        rows.add_row(cells);
+    }
+    (rows, plugin::text::warnings(reports, now))
+}

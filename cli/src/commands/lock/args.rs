@@ -1,0 +1,261 @@
+//! The flags of `holdfast lock`.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, value_parser};
+use holdfast_client::UNLIMITED;
+
+use crate::cluster::CallArgs;
+use crate::output::{Code, Failure, Outcome};
+use crate::words::parse_duration;
+
+/// The cluster's limit on a label.
+const LABEL_BYTES_MAX: usize = 256;
+/// The units of a period and their lengths in seconds, longest first.
+const PERIOD_UNITS: [(char, i64); 4] = [('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
+/// A hundred years, so that every period starts at a valid date.
+const PERIOD_SECONDS_MAX: i64 = 36_500 * 86_400;
+const SHARING: &str = "Sharing the lock";
+const WAITING: &str = "Waiting and skipping";
+
+#[derive(Debug, Args)]
+#[command(
+    subcommand_negates_reqs = true,
+    override_usage = "\
+holdfast lock [OPTIONS] <NAME> -- <COMMAND>...
+       holdfast lock <list|show|release>"
+)]
+pub(crate) struct LockArgs {
+    #[command(flatten)]
+    pub(crate) call: CallArgs,
+    /// Name of the lock
+    #[arg(required = true)]
+    pub(crate) name: Option<String>,
+    /// What others see of this holder in lock show [default: the name of the command]
+    #[arg(long, value_name = "TEXT")]
+    label: Option<String>,
+    /// How long the lock stays taken if this machine dies
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    pub(crate) ttl: Duration,
+    /// How long it stays taken if the connection of this process breaks; 500ms to --ttl [default: --ttl]
+    #[arg(long, value_parser = parse_duration)]
+    grace: Option<Duration>,
+    /// Hold the lock together with other shared holders
+    #[arg(short, long, help_heading = SHARING, conflicts_with_all = ["slots", "slot_names"])]
+    pub(crate) shared: bool,
+    /// Hold the lock alone; the default without --capacity or slots
+    #[arg(short = 'x', short_alias = 'e', long, help_heading = SHARING)]
+    #[arg(conflicts_with_all = ["shared", "weight", "slots", "slot_names"])]
+    pub(crate) exclusive: bool,
+    /// How many units the lock has; the same for all who name it
+    #[arg(long, value_name = "N", help_heading = SHARING, conflicts_with_all = ["slots", "slot_names"])]
+    #[arg(value_parser = value_parser!(u64).range(1..=UNLIMITED))]
+    pub(crate) capacity: Option<u64>,
+    /// How many of those units the command takes [default: 1]
+    #[arg(long, value_name = "N", help_heading = SHARING, requires = "capacity")]
+    #[arg(value_parser = value_parser!(u64).range(1..), conflicts_with_all = ["slots", "slot_names"])]
+    pub(crate) weight: Option<u64>,
+    /// How many can hold the lock at a time; the same for all who use it
+    #[arg(long, value_name = "N", help_heading = SHARING, default_value_t = 1)]
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    pub(crate) slots: u32,
+    /// Names of the slots, in place of a number; the command finds its slot in HOLDFAST_SLOT
+    #[arg(long, value_name = "SLOT,…", help_heading = SHARING)]
+    #[arg(value_delimiter = ',', conflicts_with = "slots")]
+    pub(crate) slot_names: Vec<String>,
+    /// How long to wait for the lock; 0s does not wait [default: as long as it takes]
+    #[arg(short, long, help_heading = WAITING, value_parser = parse_duration)]
+    wait: Option<Duration>,
+    /// Do not wait; the same as --wait 0s
+    #[arg(short, long, aliases = ["nb", "nonblocking"], help_heading = WAITING, conflicts_with = "wait")]
+    nonblock: bool,
+    /// The exit code if others hold the lock, with --nonblock or after --wait [default: 1]
+    #[arg(short = 'E', long, value_name = "N", help_heading = WAITING, alias = "conflict-exit-code")]
+    pub(crate) busy_exit: Option<u8>,
+    /// Skip the command and exit with 0 if it was already started in this period of UTC time: 5m, 1h, 1d
+    #[arg(long, value_name = "LENGTH", help_heading = WAITING)]
+    pub(crate) once_per: Option<PeriodLength>,
+    /// Say nothing about waiting, a busy lock or a skipped command
+    #[arg(short, long, help_heading = WAITING)]
+    pub(crate) quiet: bool,
+    /// Runs while the lock is held; HOLDFAST_LOCK and HOLDFAST_FENCE tell it the name and the fence
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+    #[command(subcommand)]
+    pub(crate) verb: Option<LockVerb>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum LockVerb {
+    /// List the locks that are held or waited for
+    #[command(visible_alias = "ls")]
+    List {
+        /// Ask one node only; the answer may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// Show who holds a lock and who waits; exit 1 if it is free
+    Show {
+        #[command(flatten)]
+        lock: LockName,
+    },
+    /// Take a lock from its holder, who stops at its next renewal
+    Release {
+        #[command(flatten)]
+        lock: LockName,
+        /// Only the holder with this fence [default: all]
+        #[arg(long, value_name = "N")]
+        fence: Option<u64>,
+    },
+}
+
+/// The name of a lock, as an operand or an option.
+#[derive(Debug, Args)]
+pub(crate) struct LockName {
+    /// Name of the lock
+    #[arg(required_unless_present = "lock")]
+    name: Option<String>,
+    /// In place of NAME, for a name that begins with a hyphen: --lock=-a
+    #[arg(long, value_name = "NAME", conflicts_with = "name")]
+    lock: Option<String>,
+}
+
+/// The length of a period of `--once-per`. Equal lengths print the same: `60m` prints as `1h`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PeriodLength(i64);
+
+impl LockArgs {
+    /// Checks the combinations of options that clap cannot check.
+    pub(crate) fn check(&self) -> Outcome<()> {
+        let usage = |what: String, help| Err(Failure::new(Code::Usage, what).help(help));
+        if self.name.is_some() && self.verb.is_some() {
+            let what = "the command of a lock must stand behind --".to_owned();
+            return usage(what, "holdfast lock NAME -- COMMAND");
+        }
+        if let Some((weight, capacity)) = self.weight.zip(self.capacity)
+            && weight > capacity
+        {
+            let what = format!("--weight {weight} is more than --capacity {capacity}");
+            return usage(what, "to take all units, use --exclusive");
+        }
+        Ok(())
+    }
+
+    /// `None` if the wait has no limit.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        self.wait.or(self.nonblock.then_some(Duration::ZERO))
+    }
+
+    /// `None` if the lease has no grace.
+    pub(crate) fn grace(&self) -> Option<Duration> {
+        self.grace.filter(|grace| !grace.is_zero())
+    }
+
+    /// The given label, or the file name of the command. The arguments are left out because they may be secret.
+    pub(crate) fn label(&self) -> String {
+        self.label.clone().unwrap_or_else(|| {
+            let program = self.command.first().and_then(|program| Path::new(program).file_name());
+            let program = program.unwrap_or_default().to_string_lossy();
+            program[..program.floor_char_boundary(LABEL_BYTES_MAX)].to_owned()
+        })
+    }
+}
+
+impl LockName {
+    pub(crate) fn name(&self) -> &str {
+        self.name.as_deref().or(self.lock.as_deref()).unwrap_or_default()
+    }
+}
+
+impl PeriodLength {
+    /// At least 1.
+    pub(crate) fn seconds(self) -> i64 {
+        self.0
+    }
+}
+
+impl FromStr for PeriodLength {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let in_unit = |(unit, seconds): (char, i64)| {
+            text.strip_suffix(unit)?.parse::<i64>().ok()?.checked_mul(seconds)
+        };
+        match PERIOD_UNITS.into_iter().find_map(in_unit) {
+            Some(seconds @ 1..=PERIOD_SECONDS_MAX) => Ok(Self(seconds)),
+            Some(_) => Err("a period lasts from 1s to 36500d"),
+            None => Err("write a number and a unit: 30s, 5m, 1h or 1d"),
+        }
+    }
+}
+
+impl fmt::Display for PeriodLength {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let whole = PERIOD_UNITS.into_iter().find(|(_, seconds)| self.0 % seconds == 0);
+        let (unit, seconds) = whole.unwrap_or(('s', 1));
+        write!(f, "{}{unit}", self.0 / seconds)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Valid combinations of options, and their limits.
+
+    use super::*;
+    use crate::args::{Command, parse};
+
+    fn parsed(line: &str) -> Option<LockArgs> {
+        let words = format!("holdfast lock {line}").split(' ').map(OsString::from).collect();
+        let Command::Lock(args) = parse(words).ok()?.0.command else { return None };
+        args.check().is_ok().then_some(args)
+    }
+
+    #[test]
+    fn options_are_taken_up_to_their_limits() {
+        for options in [
+            "-sn -E 0",
+            "-e --nb",
+            "-E 3",
+            "-xw 5s --conflict-exit-code 255",
+            "--capacity 9223372036854775808 --weight 9223372036854775808",
+            "--capacity 2 --exclusive",
+            "--once-per 1s --slots 2",
+            "--once-per 36500d --shared",
+        ] {
+            assert!(parsed(&format!("{options} a -- true")).is_some(), "{options}");
+        }
+        for options in [
+            "-sx",
+            "-s --slots 2",
+            "-n -w 1s",
+            "-n -E 256",
+            "--weight 2",
+            "--weight 2 --slots 3",
+            "--capacity 0",
+            "--capacity 9223372036854775809",
+            "--capacity 2 --weight 0",
+            "--capacity 2 --weight 3",
+            "--capacity 2 --slot-names a,b",
+            "--once-per 0s",
+            "--once-per 500ms",
+            "--once-per 60",
+            "--once-per 36501d",
+            "--once-per 9223372036854775807d",
+        ] {
+            assert!(parsed(&format!("{options} a -- true")).is_none(), "{options}");
+        }
+    }
+
+    // L5
+    #[test]
+    fn the_default_label_is_the_program_without_its_arguments() {
+        let label = |line: &str| parsed(line).unwrap().label();
+        assert_eq!(label("a -- /usr/bin/curl -u me:secret"), "curl");
+        assert_eq!(label("a --label backup -- curl"), "backup");
+        assert_eq!(label(&format!("a -- x{}", "é".repeat(128))), format!("x{}", "é".repeat(127)));
+    }
+}

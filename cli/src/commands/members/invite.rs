@@ -1,0 +1,105 @@
+//! `holdfast members invite`, `invitations`, `revoke` and `admit`: which nodes may join.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use holdfast_proto::secrets::JoinLine;
+use serde_json::json;
+
+use crate::cluster::{Connection, credential, endpoints};
+use crate::commands::trust::seed;
+use crate::output::{Code, Failure, Outcome, Output, shell, table};
+use crate::words::{clock_time, human};
+
+/// The longest time for which a line is valid.
+pub(super) const TTL_MAX: Duration = Duration::from_secs(3600);
+
+/// The command with which a node joins, and in a secured cluster its new join line.
+pub(super) async fn command(
+    connection: &Connection,
+    ttl: Duration,
+) -> Outcome<(String, Option<JoinLine>)> {
+    let members = connection.call(connection.client.cluster().members()).await?;
+    let endpoints = connection.endpoints_of(&members);
+    let Some(admin) = credential::chosen() else {
+        return Ok((
+            format!("holdfast serve {}", shell::option("--join", &endpoints.join(","))),
+            None,
+        ));
+    };
+    let line = JoinLine::new(&members.header.cluster_id, &admin.file().ca, endpoints)
+        .map_err(credential::unusable)?;
+    connection.call(connection.client.trust().invite(&line, ttl)).await?;
+    Ok((shell::join(&line), Some(line)))
+}
+
+pub(super) async fn invite(connection: &Connection, ttl: Duration, output: Output) -> Outcome<()> {
+    let (command, line) = command(connection, ttl).await?;
+    let id = line.as_ref().map(|line| format!("{:016x}", line.secret.id()));
+    output.answer(&command, || {
+        let line = line.as_ref().map(JoinLine::encode);
+        json!({ "schema": "holdfast.members.invite/v1", "id": id, "line": line, "command": command })
+    });
+    output.note(&match id {
+        Some(id) => format!(
+            "Run it on one machine within {}. To revoke it: holdfast members revoke {id}",
+            human(ttl)
+        ),
+        None => "This cluster is not secured. Add the new node's address: --client-addr IP:7480"
+            .to_owned(),
+    });
+    Ok(())
+}
+
+pub(super) async fn list(connection: &Connection, output: Output) -> Outcome<()> {
+    let mut invitations = connection.call(connection.client.trust().list()).await?.invitations;
+    invitations.sort_by_key(|invitation| invitation.expires_unix_ms);
+    let (mut rows, mut json) = (table(&["ID", "STATE", "EXPIRES"]), Vec::new());
+    for invitation in invitations {
+        let (id, expires) = (format!("{:016x}", invitation.id), invitation.expires_unix_ms);
+        let has_expired = (UNIX_EPOCH + Duration::from_millis(expires)).elapsed().is_ok();
+        let states =
+            [(invitation.used, "used"), (invitation.revoked, "revoked"), (has_expired, "expired")];
+        let state = states.into_iter().find_map(|(is, name)| is.then_some(name)).unwrap_or("open");
+        rows.add_row([&id, state, &clock_time(expires)]);
+        json.push(json!({ "id": id, "state": state, "expires_unix_ms": expires.to_string() }));
+    }
+    output.list("holdfast.members.invitations/v1", "invitations", &rows, json);
+    Ok(())
+}
+
+pub(super) async fn revoke(connection: &Connection, id: u64, output: Output) -> Outcome<()> {
+    connection.call(connection.client.trust().revoke(id)).await?;
+    let id = format!("{id:016x}");
+    output.answer(
+        &format!("revoked {id}"),
+        || json!({ "schema": "holdfast.members.revoke/v1", "id": id }),
+    );
+    Ok(())
+}
+
+/// Admits names, or takes them out, and prints those that are admitted.
+pub(super) async fn admit(
+    connection: &Connection,
+    names: &[String],
+    revoke: bool,
+    output: Output,
+) -> Outcome<()> {
+    let mut seed = seed::stored(connection).await?;
+    if !seed.valid {
+        return Err(Failure::new(Code::Refused, "this cluster has no valid seed").help(
+            "let a node join with holdfast members invite; or write a seed: holdfast trust renew --seed",
+        ));
+    }
+    if !names.is_empty() {
+        let (names, trust) =
+            (endpoints::checked(names.into(), "the list")?, connection.client.trust());
+        let (admit, revoke) = if revoke { (&[][..], &names[..]) } else { (&names[..], &[][..]) };
+        connection.call(trust.change_seed(None, admit, revoke)).await?;
+        seed = seed::stored(connection).await?;
+    }
+    output.answer_lines(
+        seed.names.iter().map(String::as_str),
+        || json!({ "schema": "holdfast.members.admit/v1", "names": seed.names }),
+    );
+    Ok(())
+}

@@ -1,0 +1,388 @@
+//! `holdfast members`: who belongs to the cluster, and changing that.
+
+mod invite;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use holdfast_client::{Member, Members};
+use serde_json::{Value, json};
+
+use super::trust::seed;
+use crate::cluster::probe::NODE_WITHIN;
+use crate::cluster::status::{Assessment, NodeView, State, look};
+use crate::cluster::{CallArgs, Connection, Probe, credential, endpoints};
+use crate::output::shell::{self, option, word};
+use crate::output::{Code, Exit, Failure, Outcome, Output, table};
+use crate::playground::local::nodes;
+use crate::words::{NodeRef, counted, human, member_role, node_name, parse_duration};
+
+#[derive(Debug, Args)]
+pub(crate) struct MembersArgs {
+    #[command(flatten)]
+    pub(crate) call: CallArgs,
+    /// The default is `list`.
+    #[command(subcommand)]
+    pub(crate) verb: Option<MembersVerb>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MembersVerb {
+    /// List the members
+    #[command(visible_alias = "ls")]
+    List {
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// Print the command with which one more machine joins
+    Invite {
+        /// How long the line is valid, at most an hour
+        #[arg(long, default_value = "1h", value_parser = parse_duration)]
+        ttl: Duration,
+    },
+    /// Let nodes with the cluster's seed join under further names, and list the admitted names
+    Admit {
+        /// The client addresses that the nodes advertise
+        #[arg(value_delimiter = ',', value_name = "HOST:PORT")]
+        names: Vec<String>,
+        /// Take these names out instead; a member stays a member
+        #[arg(long, requires = "names")]
+        revoke: bool,
+    },
+    /// List the invitations
+    Invitations,
+    /// Revoke an invitation
+    Revoke {
+        /// Its id, from members invite or members invitations
+        #[arg(value_parser = |id: &str| u64::from_str_radix(id, 16))]
+        id: u64,
+    },
+    /// Remove a node; refused if the remaining nodes could not commit
+    #[command(visible_aliases = ["rm", "del", "delete"])]
+    Remove {
+        /// n2
+        node: NodeRef,
+    },
+    /// Remove a dead node, and let a new one take its place: by the seed, or with the command that is printed
+    Replace {
+        /// n2
+        node: NodeRef,
+    },
+    /// Move the leadership to another node
+    Lead {
+        /// The new leader, a voter [default: the most up-to-date voter]
+        node: Option<NodeRef>,
+    },
+}
+
+/// Carries out `holdfast members …`.
+pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
+    let connection = Connection::open(&args.call, output).await?;
+    let endpoints = endpoints::resolve(&args.call.cluster)?;
+    let timeout = args.call.timeout();
+    match &args.verb {
+        None => list(&connection, &endpoints, false, output).await?,
+        Some(MembersVerb::List { local }) => {
+            list(&connection, &endpoints, *local, output).await?;
+        }
+        Some(MembersVerb::Invite { ttl }) => invite::invite(&connection, *ttl, output).await?,
+        Some(MembersVerb::Admit { names, revoke }) => {
+            invite::admit(&connection, names, *revoke, output).await?;
+        }
+        Some(MembersVerb::Invitations) => invite::list(&connection, output).await?,
+        Some(MembersVerb::Revoke { id }) => invite::revoke(&connection, *id, output).await?,
+        Some(MembersVerb::Remove { node }) => {
+            let removed = remove(&connection, *node).await?;
+            removed.print(retire(args, &removed).await?, output);
+        }
+        Some(MembersVerb::Replace { node }) => replace(&connection, args, *node, output).await?,
+        Some(MembersVerb::Lead { node }) => {
+            lead(&connection, &endpoints, *node, timeout, output).await?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+async fn list(
+    connection: &Connection,
+    endpoints: &[String],
+    local: bool,
+    output: Output,
+) -> Outcome<()> {
+    let cluster = connection.client.cluster();
+    let members = match local {
+        true => connection.call(cluster.members_local()).await?,
+        false => connection.call(cluster.members()).await?,
+    };
+    let seen = look(&Probe::new(endpoints)).await;
+    let mut rows = table(&["NODE", "ROLE", "VOTER", "ADDRESS", "APPLIED", "SILENT"]);
+    for member in &members.members {
+        let node = seen.node(member.node_id);
+        let silent = match node {
+            Some(node) if node.state != State::Silent => "-".to_owned(),
+            Some(NodeView { silent: Some(silent), .. }) => human(*silent),
+            Some(_) | None => "yes".to_owned(),
+        };
+        rows.add_row([
+            node_name(member.node_id),
+            role(&members, member).to_owned(),
+            if member.voter { "yes" } else { "no" }.to_owned(),
+            member.client_endpoint.clone(),
+            node.and_then(applied).map_or("-".to_owned(), |index| index.to_string()),
+            silent,
+        ]);
+    }
+    let json = members.members.iter().map(|m| row(&members, m, &seen)).collect();
+    output.list("holdfast.members/v1", "members", &rows, json);
+    Ok(())
+}
+
+/// The role that a member has if the answering node is right about who leads.
+fn role(members: &Members, member: &Member) -> &'static str {
+    let leads = member.leader || member.node_id == members.header.leader_id;
+    member_role(leads, member.voter)
+}
+
+/// What a node has told the caller or another node; `None` if it answers neither.
+fn applied(node: &NodeView) -> Option<u64> {
+    let reported = node.report.as_ref().map(|report| report.applied_index);
+    node.status.as_ref().map(|status| status.applied_index).or(reported)
+}
+
+fn row(members: &Members, member: &Member, seen: &Assessment) -> Value {
+    let node = seen.node(member.node_id);
+    let applied = node.and_then(applied);
+    // Scripts expect a number: what the leader knows the node to have, or else 0.
+    let known = seen.reference.iter().flat_map(|status| &status.members);
+    let matched = known.filter(|m| m.node_id == member.node_id).map(|m| m.matched_index).max();
+    json!({
+        "node": node_name(member.node_id),
+        "role": role(members, member),
+        "voter": member.voter,
+        "address": member.client_endpoint,
+        "peer_address": member.peer_endpoint,
+        "applied": applied.or(matched).unwrap_or(0).to_string(),
+        "applied_known": applied.is_some(),
+        "answers": node.is_some_and(|node| node.status.is_some()),
+        "state": node.map_or(State::Silent, |node| node.state).name(),
+    })
+}
+
+/// A member that was taken out.
+struct Removed {
+    name: String,
+    endpoint: String,
+    voters_left: usize,
+}
+
+impl Removed {
+    /// Says so, and what became of its process if it was one of the local cluster.
+    fn print(&self, retired: Option<PathBuf>, output: Output) {
+        let left = counted(self.voters_left, "voter");
+        let then = match &retired {
+            Some(data) => format!("it was stopped; its data is kept in {}", data.display()),
+            None => "stop its process if it still runs".to_owned(),
+        };
+        output.answer(&format!("removed {}; {left} left; {then}", self.name), || {
+            json!({
+                "schema": "holdfast.members.remove/v1",
+                "node": self.name,
+                "voters": self.voters_left,
+                "stopped": retired.is_some(),
+            })
+        });
+        self.warn(output);
+    }
+
+    fn warn(&self, output: Output) {
+        if credential::chosen().is_some() {
+            output.note(&format!(
+                "The disk of {} still has the CA's key, with which it can pose as a node to clients, and perhaps \
+                 admin.credential. Wipe it, or run holdfast trust renew.",
+                self.name
+            ));
+        }
+    }
+}
+
+async fn remove(connection: &Connection, node: NodeRef) -> Outcome<Removed> {
+    let members = connection.call(connection.client.cluster().members()).await?;
+    let member = find(&members, node)?;
+    let id = member.node_id;
+    connection.call(connection.client.cluster().remove(id)).await?;
+    Ok(Removed {
+        name: node_name(id),
+        endpoint: member.client_endpoint.clone(),
+        voters_left: members.members.iter().filter(|m| m.voter && m.node_id != id).count(),
+    })
+}
+
+/// Stops a removed node of a local cluster; returns where its data is kept.
+async fn retire(args: &MembersArgs, removed: &Removed) -> Outcome<Option<PathBuf>> {
+    match endpoints::local(&args.call.cluster)? {
+        Some((places, _)) => nodes::retire(&places, &removed.endpoint).await,
+        None => Ok(None),
+    }
+}
+
+async fn replace(
+    connection: &Connection,
+    args: &MembersArgs,
+    node: NodeRef,
+    output: Output,
+) -> Outcome<()> {
+    let members = connection.call(connection.client.cluster().members()).await?;
+    let dead = find(&members, node)?;
+    let name = node_name(dead.node_id);
+    let seen = look(&Probe::new(&connection.client.endpoints())).await;
+    if seen.node(dead.node_id).is_some_and(NodeView::runs) {
+        return Err(Failure::new(Code::Refused, format!("{name} is alive")).help(format!(
+            "join the new machine first, and then run holdfast members remove {name}"
+        )));
+    }
+    let is_seeded = seed::stored(connection).await?.valid;
+    let removed = remove(connection, NodeRef::Id(dead.node_id)).await?;
+    if is_seeded {
+        return readmit(connection, &removed, output).await;
+    }
+    retire(args, &removed).await?;
+    let line = match endpoints::local(&args.call.cluster)? {
+        Some((places, _)) => format!("holdfast local join{}", places.name_flag()),
+        None => invite::command(connection, invite::TTL_MAX).await?.0 + &address_flags(dead),
+    };
+    let text = format!(
+        "removed {name}; on a machine with its address and an empty data directory, run:\n\n  {line}"
+    );
+    output.answer_lines(
+        text.lines(),
+        || json!({ "schema": "holdfast.members.replace/v1", "node": name, "command": line }),
+    );
+    removed.warn(output);
+    Ok(())
+}
+
+/// Lets a node with the seed join under the name of a removed one.
+async fn readmit(connection: &Connection, removed: &Removed, output: Output) -> Outcome<()> {
+    let (Removed { name, endpoint, .. }, trust) = (removed, connection.client.trust());
+    let admitted = trust.change_seed(None, std::slice::from_ref(endpoint), &[]);
+    connection.call(admitted).await.map_err(|failure| {
+        let admit = shell::command("members admit", &[endpoint], &[]);
+        failure.help(format!("{name} was removed; finish with {admit}"))
+    })?;
+    let text = format!(
+        "removed {name}; a node with the seed and an empty data directory now joins as {endpoint}"
+    );
+    output.answer(&text, || {
+        json!({ "schema": "holdfast.members.replace/v1", "node": name, "command": null, "name": endpoint })
+    });
+    removed.warn(output);
+    Ok(())
+}
+
+/// The flags that start a new node at the addresses of an old one.
+fn address_flags(old: &Member) -> String {
+    let mut line = String::new();
+    for (kind, endpoint) in [("client", &old.client_endpoint), ("peer", &old.peer_endpoint)] {
+        line += &match endpoint.parse::<std::net::SocketAddr>() {
+            Ok(_) => format!(" --{kind}-addr {}", word(endpoint)),
+            Err(_) => {
+                let port = word(endpoint.rsplit(':').next().unwrap_or_default());
+                let advertise = option(&format!("--advertise-{kind}"), endpoint);
+                format!(" --{kind}-addr 0.0.0.0:{port} {advertise}")
+            }
+        };
+    }
+    line
+}
+
+fn find(members: &Members, node: NodeRef) -> Outcome<&Member> {
+    let id = match node {
+        NodeRef::Id(id) => id,
+        NodeRef::Leader => members.header.leader_id,
+    };
+    members.members.iter().find(|member| member.node_id == id).ok_or_else(|| no_member(members, id))
+}
+
+fn no_member(members: &Members, id: u64) -> Failure {
+    let names: Vec<String> = members.members.iter().map(|m| node_name(m.node_id)).collect();
+    Failure::new(Code::NoSuchNode, format!("{} is not a member of the cluster", node_name(id)))
+        .help(format!("its members are {}", names.join(", ")))
+}
+
+/// Moves the lead, and waits until the nodes know who has it.
+async fn lead(
+    connection: &Connection,
+    endpoints: &[String],
+    node: Option<NodeRef>,
+    timeout: Duration,
+    output: Output,
+) -> Outcome<()> {
+    let begin = Instant::now();
+    let members = connection.call(connection.client.cluster().members()).await?;
+    let before = members.header.leader_id;
+    let to = match node {
+        None => None,
+        Some(NodeRef::Leader) => Some(before),
+        Some(NodeRef::Id(id)) => Some(id),
+    };
+    if let Some(id) = to
+        && !members.members.iter().any(|member| member.node_id == id)
+    {
+        return Err(no_member(&members, id));
+    }
+    connection.call(connection.client.cluster().move_lead(to)).await?;
+    let probe = Probe::new(endpoints);
+    loop {
+        let seen = look(&probe).await;
+        let now = seen.leader.map(|id| (id, seen.term));
+        if let Some((id, term)) = now
+            && to.map_or(id != before, |to| to == id)
+        {
+            let name = node_name(id);
+            let took = human(begin.elapsed());
+            output.answer(&format!("{name} leads (term {term}), after {took}"), || {
+                let term = term.to_string();
+                json!({ "schema": "holdfast.members.lead/v1", "leader": name, "term": term })
+            });
+            return Ok(());
+        }
+        if begin.elapsed() + NODE_WITHIN > timeout {
+            return Err(Failure::new(Code::NotReady, "the leadership did not move in time")
+                .cause(format!("{} leads", now.map_or("nobody".into(), |(id, _)| node_name(id))))
+                .help("look at holdfast status, and try again"));
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! The rows that scripts read.
+
+    use super::*;
+    use crate::cluster::status::testing::Scene;
+
+    #[test]
+    fn rows_have_node_role_voter_address_and_applied() {
+        let mut scene = Scene { reached: vec![2, 3], ..Scene::healthy() };
+        scene.report(1).applied_index = 49;
+        scene.kill(3);
+        let seen = scene.assess();
+        let status = seen.reference.clone().unwrap();
+        let mut members = Members { header: status.header, members: status.members };
+        members.members[2].voter = false;
+        let row = |i: usize| row(&members, &members.members[i], &seen);
+        assert_eq!(
+            row(1).to_string(),
+            "{\"address\":\"127.0.0.1:7490\",\"answers\":true,\"applied\":\"50\",\
+             \"applied_known\":true,\"node\":\"n2\",\"peer_address\":\"127.0.0.1:7491\",\
+             \"role\":\"leader\",\"state\":\"sound\",\"voter\":true}"
+        );
+        let some =
+            |i| json!(["role", "answers", "applied", "applied_known"].map(|f| row(i)[f].clone()));
+        assert_eq!(some(0), json!(["follower", false, "49", true]));
+        assert_eq!(some(2), json!(["learner", false, "0", false]));
+    }
+}

@@ -1,0 +1,145 @@
+//! `holdfast state create --exclusive --exec CMD`: a command makes the value, in one place of the cluster at a
+//! time.
+//!
+//! The command is run by `sh`. What it writes to its standard output is the value; it finds the token of its
+//! right in `HOLDFAST_TOKEN`. If the right is lost it is told to end (SIGTERM), and killed when it does not.
+
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use holdfast_client::{Created, Creator, ExclusiveError, ExclusiveOptions};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncReadExt as _;
+use tokio::process::{Child, Command};
+
+use super::value::{VALUE_BYTES_MAX, check_value, too_large, without_newline};
+use crate::cluster::Connection;
+use crate::output::{Code, Failure, Outcome};
+use crate::words::{human, parse_duration};
+
+/// How long a command may take to end when it is told to.
+const END_WITHIN: Duration = Duration::from_secs(2);
+
+/// The flags of `state create --exclusive`.
+#[derive(Debug, Args)]
+pub(crate) struct ExclusiveArgs {
+    /// Run --exec to create the value, in one process of the cluster at a time; others wait
+    #[arg(long, requires = "exec")]
+    pub(crate) exclusive: bool,
+    /// Shell command whose output is the value; HOLDFAST_TOKEN has the token of its right to create
+    #[arg(long, value_name = "CMD", requires = "exclusive", conflicts_with = "value")]
+    pub(crate) exec: Option<String>,
+    /// How long others wait if this process dies
+    #[arg(long, requires = "exclusive", default_value = "2s", value_parser = parse_duration)]
+    pub(crate) ttl: Duration,
+    /// How long to wait for other processes
+    #[arg(long, requires = "exclusive", default_value = "60s", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
+}
+
+/// Why the command made no value.
+enum Unmade {
+    /// What people see.
+    Failed(Failure),
+    /// The right to create was lost meanwhile.
+    Lost,
+}
+
+/// The value of a key, or if there is none the one that the command makes.
+pub(crate) async fn create(
+    connection: &Connection,
+    (object, key): (i64, &str),
+    command: &str,
+    args: &ExclusiveArgs,
+    raw: bool,
+) -> Outcome<Created> {
+    let state = connection.client.state();
+    let options = ExclusiveOptions { ttl: args.ttl, wait: args.wait };
+    let create = |creator| make(command, creator, raw);
+    let lost = match state.create_exclusive(object, key, options, create).await {
+        Ok(created) => return Ok(created),
+        Err(ExclusiveError::Waited(wait)) => return Err(waited(key, wait)),
+        Err(ExclusiveError::Callback(Unmade::Failed(failure))) => return Err(failure),
+        Err(ExclusiveError::Callback(Unmade::Lost)) => None,
+        Err(ExclusiveError::Call(error)) if error.reason() == Some("CREATION_LOST") => Some(error),
+        Err(ExclusiveError::Call(error)) => return connection.ok(Err(error)).await,
+    };
+    // Mostly because somebody else has written the value.
+    if let Some(value) = connection.call(state.get(object, key)).await? {
+        let (value, mod_revision, revision) = (value.bytes, value.mod_revision, value.revision);
+        return Ok(Created { created: false, value, mod_revision, revision });
+    }
+    Err(Failure::new(Code::CreationLost, format!("the right to create {key} was lost"))
+        .cause(lost.map_or("it was not renewed in time".to_owned(), |error| error.to_string()))
+        .help("nothing was written by this command; run it again"))
+}
+
+fn waited(key: &str, wait: Duration) -> Failure {
+    let what = format!("another process was still creating {key} after {}", human(wait));
+    Failure::new(Code::BeingCreated, what).help("wait longer with --wait")
+}
+
+/// Runs the command, for as long as the right lasts.
+async fn make(command: &str, creator: Creator, raw: bool) -> Result<Vec<u8>, Unmade> {
+    let mut child = Command::new("sh")
+        .args(["-c", command])
+        .env("HOLDFAST_TOKEN", creator.token().to_string())
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|error| failed("cannot run sh".to_owned(), error.to_string()))?;
+    let ended = tokio::select! {
+        ended = run(&mut child) => Some(ended),
+        _ = creator.lost() => None,
+    };
+    let Some(ended) = ended else {
+        end(&mut child).await;
+        return Err(Unmade::Lost);
+    };
+    let ended = ended
+        .map_err(|error| failed("cannot read from the command".to_owned(), error.to_string()))?;
+    let Some((bytes, status)) = ended else {
+        end(&mut child).await;
+        return Err(Unmade::Failed(too_large("the output of the command")));
+    };
+    if !status.success() {
+        return Err(failed(format!("the command failed: {command}"), status.to_string()));
+    }
+    let bytes = without_newline(bytes);
+    check_value(&bytes, raw).map_err(Unmade::Failed)?;
+    Ok(bytes)
+}
+
+/// The output of the command and how it ended; `None` as soon as that is more than a value and a newline.
+async fn run(child: &mut Child) -> std::io::Result<Option<(Vec<u8>, ExitStatus)>> {
+    let mut bytes = Vec::new();
+    if let Some(stdout) = child.stdout.take() {
+        stdout.take(VALUE_BYTES_MAX + 2).read_to_end(&mut bytes).await?;
+    }
+    if bytes.len() as u64 > VALUE_BYTES_MAX + 1 {
+        return Ok(None);
+    }
+    Ok(Some((bytes, child.wait().await?)))
+}
+
+/// Tells a command to end, and waits until it has.
+async fn end(child: &mut Child) {
+    let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+    if let Some(pid) = pid {
+        // Our own child that has not been waited for; an error says that it has ended.
+        let _ = kill_process(pid, Signal::TERM);
+    }
+    if tokio::time::timeout(END_WITHIN, child.wait()).await.is_err() {
+        // The same.
+        let _ = child.kill().await;
+    }
+}
+
+fn failed(what: String, cause: String) -> Unmade {
+    let failure = Failure::new(Code::CommandFailed, what);
+    Unmade::Failed(
+        failure.cause(cause).help("nothing was created; the next process in line may try"),
+    )
+}

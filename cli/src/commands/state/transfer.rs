@@ -1,0 +1,275 @@
+//! `holdfast state export` and `holdfast state import`: all rows of a namespace with their ids, as a file of JSON
+//! lines.
+//!
+//! An import reads the whole file before it sends anything, so that a damaged one changes nothing, and then sends
+//! it in parts that can each be repeated: one that broke off is taken up again by running it anew.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::{self, BufReader, BufWriter, Write};
+use std::path::Path;
+
+use holdfast_client::{Error, Row, State};
+use serde_json::json;
+
+use crate::cluster::Connection;
+use crate::files::export_file::{Counts, Head, Number, Reader, SCHEMA, Writer};
+use crate::files::input::Replay;
+use crate::files::lines::{Bad, Lines};
+use crate::files::{Destination, Input, value_file};
+use crate::output::{Audience, Code, Exit, Failure, Outcome, Output};
+use crate::words::ObjectName;
+
+/// Most rows that one call takes in.
+const ROWS_MAX: usize = 1000;
+/// Size at which a call is closed, in bytes of names and values; the cluster takes twice that.
+const BYTES_MAX: usize = 1 << 20;
+/// What holds of every import that ended early.
+const GO_ON: &str = "earlier lines may have been imported; run the command again to continue";
+
+/// Writes all rows to a file, or to stdout.
+pub(crate) async fn export(
+    connection: &Connection,
+    to: Option<&Path>,
+    output: Output,
+) -> Outcome<Exit> {
+    let destination = Destination::open(to.unwrap_or(Path::new("-")))?;
+    let mut draft = destination.begin()?;
+    let failed = |error| destination.failed(&error);
+    let (counts, revision) = write(connection, &mut draft, destination.audience(), failed).await?;
+    draft.finish()?;
+    output.note(&format!("exported {counts} at revision {revision}"));
+    Ok(Exit::Done)
+}
+
+/// Writes all rows; returns how many they are, and the revision that they are true at.
+pub(super) async fn write(
+    connection: &Connection,
+    out: impl Write,
+    audience: Audience,
+    failed: impl Fn(io::Error) -> Failure + Copy,
+) -> Outcome<(Counts, u64)> {
+    let mut export = connection.call(connection.client.state().export()).await?;
+    let header = export.header();
+    let revision = header.revision;
+    let head = Head {
+        schema: SCHEMA.to_owned(),
+        cluster_id: header.cluster_id.clone(),
+        namespace: connection.client.namespace().to_owned(),
+        revision: Number(revision),
+    };
+    let mut writer = Writer::begin(BufWriter::new(out), audience, &head).map_err(failed)?;
+    while let Some(rows) = connection.ok(export.next().await).await? {
+        for row in rows {
+            writer.row(row).map_err(failed)?;
+        }
+    }
+    let (_, counts) = writer.end().map_err(failed)?;
+    Ok((counts, revision))
+}
+
+/// Takes in all rows of a file, or of stdin.
+pub(crate) async fn import(connection: &Connection, from: &Path, output: Output) -> Outcome<Exit> {
+    let input = Input::open(from)?;
+    let (name, mut file) = (input.name.clone(), input.replayable()?);
+    let by_hand = value_file::is_one(BufReader::new(&mut file));
+    file.rewind().map_err(|error| Failure::file("read", from, &error))?;
+    if by_hand {
+        return import_values(connection, file, &name, output).await;
+    }
+    let Imported { head, counts, written } = take_in(connection, file, &name).await?;
+    let Head { namespace, cluster_id, revision: Number(revision), .. } = &head;
+    let origin =
+        format!("from namespace {namespace} of cluster {cluster_id} at revision {revision}");
+    output.answer_lines([imported_text(&counts, written), origin], || {
+        json!({
+            "schema": "holdfast.import/v1",
+            "rows": counts.total().to_string(),
+            "written": written.to_string(),
+            "from": head,
+        })
+    });
+    Ok(Exit::Done)
+}
+
+/// Takes in values that somebody wrote down, and makes their objects.
+async fn import_values(
+    connection: &Connection,
+    mut file: Replay,
+    name: &str,
+    output: Output,
+) -> Outcome<Exit> {
+    let bad = |bad: Bad| damaged(name, &bad).help("nothing was imported; correct that line");
+    let mut check = Lines::new(BufReader::new(&mut file));
+    while value_file::next(&mut check).map_err(bad)?.is_some() {}
+
+    file.rewind().map_err(|error| Failure::file("read", Path::new(name), &error))?;
+    let mut lines = Lines::new(BufReader::new(&mut file));
+    let mut parts = Parts::new(connection, name);
+    let mut ids: HashMap<ObjectName, i64> = HashMap::new();
+    let mut values: u64 = 0;
+    while let Some(value) = value_file::next(&mut lines).map_err(bad)? {
+        let object = match ids.get(&value.object) {
+            Some(id) => *id,
+            None => {
+                let ObjectName { name, class } = &value.object;
+                let id = connection.call(parts.state.get_object_id(name, class)).await?;
+                ids.insert(value.object, id);
+                id
+            }
+        };
+        let (key, bytes) = (value.key, value.json.into_bytes());
+        parts.add(value.line, Row::Value { object, name: key, bytes }).await?;
+        values += 1;
+    }
+    let written = parts.end().await?;
+    let there = values - written;
+    output.answer(&format!("imported  {written} values, {there} were there already"), || {
+        json!({
+            "schema": "holdfast.import/v1",
+            "rows": values.to_string(),
+            "written": written.to_string(),
+            "from": "values",
+        })
+    });
+    Ok(Exit::Done)
+}
+
+/// What an import was, and did.
+pub(super) struct Imported {
+    pub(super) head: Head,
+    pub(super) counts: Counts,
+    /// How many rows were not there before.
+    pub(super) written: u64,
+}
+
+/// Takes in all rows of a file, called `name` for people.
+pub(super) async fn take_in(
+    connection: &Connection,
+    mut file: Replay,
+    name: &str,
+) -> Outcome<Imported> {
+    let bad = |bad: Bad| damaged(name, &bad);
+    let mut check = Reader::begin(BufReader::new(&mut file)).map_err(bad)?;
+    while check.next().map_err(bad)?.is_some() {}
+    let (head, counts) = (check.head().clone(), *check.counts());
+
+    file.rewind().map_err(|error| Failure::file("read", Path::new(name), &error))?;
+    let mut rows = Reader::begin(BufReader::new(&mut file)).map_err(bad)?;
+    let mut parts = Parts::new(connection, name);
+    while let Some((line, row)) = rows.next().map_err(bad)? {
+        parts.add(line, row).await?;
+    }
+    let written = parts.end().await?;
+    Ok(Imported { head, counts, written })
+}
+
+/// What an import did, for people.
+pub(super) fn imported_text(counts: &Counts, written: u64) -> String {
+    let there = counts.total() - written;
+    format!("imported  {written} rows, {there} were there already ({counts})")
+}
+
+fn damaged(name: &str, bad: &Bad) -> Failure {
+    let Bad { line, what } = bad;
+    Failure::new(Code::BadExport, format!("line {line} of {name} cannot be used"))
+        .cause(what)
+        .help(
+            "nothing was imported; export again, or restore the file. For values written by hand: holdfast help \
+             state import",
+        )
+        .field("line", line)
+}
+
+/// Rows on their way into the cluster.
+struct Parts<'a> {
+    connection: &'a Connection,
+    state: State,
+    name: &'a str,
+    /// The rows of the next call, and their lines.
+    rows: Vec<Row>,
+    lines: Vec<u64>,
+    bytes: usize,
+    written: u64,
+}
+
+impl<'a> Parts<'a> {
+    fn new(connection: &'a Connection, name: &'a str) -> Parts<'a> {
+        let state = connection.client.state();
+        let (rows, lines) = (Vec::new(), Vec::new());
+        Parts { connection, state, name, rows, lines, bytes: 0, written: 0 }
+    }
+
+    async fn add(&mut self, line: u64, row: Row) -> Outcome<()> {
+        let bytes = row_bytes(&row);
+        if self.rows.len() == ROWS_MAX || self.bytes + bytes > BYTES_MAX {
+            self.send().await?;
+        }
+        self.bytes += bytes;
+        self.rows.push(row);
+        self.lines.push(line);
+        Ok(())
+    }
+
+    async fn end(mut self) -> Outcome<u64> {
+        self.send().await?;
+        Ok(self.written)
+    }
+
+    async fn send(&mut self) -> Outcome<()> {
+        if self.rows.is_empty() {
+            return Ok(());
+        }
+        self.bytes = 0;
+        let (rows, lines) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.lines));
+        match self.state.import(rows).await {
+            Ok(written) => {
+                self.written += written;
+                Ok(())
+            }
+            Err(Error::Refused { reason, fields, .. }) if reason == "IMPORT_CONFLICT" => {
+                Err(self.conflict(&fields, &lines))
+            }
+            Err(error) => self.connection.ok(Err(error)).await.map_err(|f| self.place(f, &lines)),
+        }
+    }
+
+    /// A row that contradicts one that is there; both are named.
+    fn conflict(&self, fields: &BTreeMap<String, String>, lines: &[u64]) -> Failure {
+        let field = |name: &str| fields.get(name).map_or("?", String::as_str);
+        let nth = field("nth").parse().ok().and_then(|nth: usize| lines.get(nth));
+        let line = nth.map_or("?".to_owned(), ToString::to_string);
+        let what = format!("line {line} of {} contradicts what is in the cluster", self.name);
+        Failure::new(Code::ImportConflict, what)
+            .cause(format!("the file has {}, the cluster has {}", field("row"), field("found")))
+            .help(format!(
+                "import into an empty namespace (--namespace), or correct the line; {GO_ON}"
+            ))
+            .field("line", line)
+    }
+
+    /// Says of which lines an error is.
+    fn place(&self, failure: Failure, lines: &[u64]) -> Failure {
+        let place = match lines {
+            [] => return failure,
+            [only] => format!("line {only}"),
+            [first, .., last] => format!("lines {first} to {last}"),
+        };
+        let what = format!("{place} of {}: {}", self.name, failure.what);
+        Failure { what, ..failure }.and_help(GO_ON)
+    }
+}
+
+/// As the cluster counts it.
+fn row_bytes(row: &Row) -> usize {
+    /// What it adds for each row.
+    const ROW_BYTES: usize = 40;
+    ROW_BYTES
+        + match row {
+            Row::Master { name, .. } => name.len(),
+            Row::ChangeSource { name, group, .. } => {
+                name.len() + group.as_ref().map_or(0, String::len)
+            }
+            Row::Object { name, class_name, .. } => name.len() + class_name.len(),
+            Row::Value { name, bytes, .. } => name.len() + bytes.len(),
+        }
+}

@@ -1,0 +1,114 @@
+//! Reads and checks a value from the command line or stdin, for `state` and `stm`.
+
+use serde::de::IgnoredAny;
+
+use crate::files::{Input, input};
+use crate::output::{Code, Failure, Outcome, bytes_line};
+
+/// Most bytes of a value that a table shows.
+const SHOWN_MAX: usize = 60;
+/// How `state` stores a value that is no JSON.
+const RAW: &str = "--raw stores any bytes as they are";
+/// The largest value, in bytes.
+pub(super) const VALUE_BYTES_MAX: u64 = 1 << 20;
+
+/// The value of the command line; `-` stands for stdin.
+pub(crate) fn read_value(text: &str, raw: bool) -> Outcome<Vec<u8>> {
+    let bytes = match text {
+        "-" => read_stdin()?,
+        text => text.as_bytes().to_vec(),
+    };
+    check_value(&bytes, raw)?;
+    Ok(bytes)
+}
+
+/// Refuses what is not JSON, unless it may be anything.
+pub(crate) fn check_value(bytes: &[u8], raw: bool) -> Outcome<()> {
+    if raw { Ok(()) } else { check_json(bytes, RAW) }
+}
+
+fn read_stdin() -> Outcome<Vec<u8>> {
+    match Input::stdin()?.bytes(VALUE_BYTES_MAX + 1) {
+        Ok(bytes) => Ok(without_newline(bytes)),
+        Err(failure) if failure.code == Code::BadRequest => Err(too_large("the value on stdin")),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The newline that a shell's `echo` adds is no part of a value.
+pub(super) fn without_newline(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.pop_if(|last| *last == b'\n');
+    bytes
+}
+
+/// The refusal of a value that was not read to its end.
+pub(super) fn too_large(name: &str) -> Failure {
+    input::too_large(name, None, VALUE_BYTES_MAX)
+        .help("nothing was written; a stored object may be larger: holdfast object save FILE")
+        .field("reason", "VALUE_TOO_LARGE")
+}
+
+/// Refuses what is not JSON; `way_out` says how to store it all the same.
+pub(crate) fn check_json(bytes: &[u8], way_out: &str) -> Outcome<()> {
+    let refused = |cause: String, help: String| {
+        let what = format!("the value is not JSON: {}", shown(bytes));
+        Err(Failure::new(Code::NotJson, what).cause(cause).help(format!("{help}; {way_out}")))
+    };
+    // JSON is UTF-8 (RFC 8259, section 8.1), and this parser looks at it only where it has to.
+    let text = match holdfast_proto::text::decode(bytes) {
+        Ok(text) => text,
+        Err(cause) => return refused(cause, "write JSON as UTF-8".to_owned()),
+    };
+    if text.len() < bytes.len() {
+        let cause = "it begins with a byte-order mark, which no reader of JSON takes";
+        return refused(cause.to_owned(), "save it without the mark".to_owned());
+    }
+    let Err(error) = serde_json::from_str::<IgnoredAny>(text) else { return Ok(()) };
+    let is_word = !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || c == '_');
+    let help = match is_word {
+        true => format!("a JSON string has quotes: '\"{text}\"'"),
+        false => "correct the JSON".to_owned(),
+    };
+    refused(error.to_string(), help)
+}
+
+/// A value in one cell of a table.
+pub(crate) fn shown(bytes: &[u8]) -> String {
+    let text = bytes_line(bytes);
+    match text.char_indices().nth(SHOWN_MAX) {
+        None => text,
+        Some((end, _)) => format!("{}…", &text[..end]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_json_unless_told_otherwise() {
+        assert_eq!(read_value("{\"a\": [1, 2]}", false).unwrap(), b"{\"a\": [1, 2]}");
+        let failure = read_value("hello", false).unwrap_err();
+        assert_eq!(failure.code, Code::NotJson);
+        assert!(failure.help.unwrap().contains("'\"hello\"'"));
+        assert_eq!(read_value("NaN", true).unwrap(), b"NaN");
+    }
+
+    /// A string with such a byte was stored as JSON, and no reader could read it.
+    #[test]
+    fn json_is_utf8() {
+        let failure = check_value(b"\"\xff\"", false).unwrap_err();
+        assert_eq!(failure.code, Code::NotJson);
+        assert_eq!(failure.cause.unwrap(), "byte 2 (0xff) is not UTF-8");
+        assert!(failure.help.unwrap().ends_with("--raw stores any bytes as they are"));
+        assert!(check_value(b"\"\xff\"", true).is_ok());
+        let failure = check_value("\u{feff}1".as_bytes(), false).unwrap_err();
+        assert!(failure.cause.unwrap().contains("byte-order mark"));
+    }
+
+    #[test]
+    fn long_values_are_cut_in_tables() {
+        assert_eq!(shown("é".repeat(61).as_bytes()), format!("{}…", "é".repeat(60)));
+        assert_eq!(shown(b"a\nb"), "a b");
+    }
+}

@@ -1,0 +1,109 @@
+//! The flags of `holdfast stm`.
+
+use clap::{Args, Subcommand, ValueEnum};
+use holdfast_client::stm::Key;
+
+use super::key::parse_key;
+use crate::cluster::CallArgs;
+
+#[derive(Debug, Args)]
+pub(crate) struct StmArgs {
+    #[command(flatten)]
+    pub(crate) call: CallArgs,
+    #[command(subcommand)]
+    pub(crate) verb: StmVerb,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum StmVerb {
+    /// Print the value of a variable; exit 1 if it does not exist
+    Get {
+        /// Plain text or a Python literal: balance, 7, '7', ('account', 7)
+        #[arg(allow_negative_numbers = true, value_parser = parse_key)]
+        key: Key,
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// Write a variable; exit 1 if --if-version does not match
+    #[command(visible_alias = "set")]
+    Put {
+        /// Plain text or a Python literal
+        #[arg(allow_negative_numbers = true, value_parser = parse_key)]
+        key: Key,
+        /// JSON text, stored byte for byte; - reads stdin
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+        /// Write only if the variable has this version; 0 means that it does not exist
+        #[arg(long, value_name = "N")]
+        if_version: Option<u64>,
+        /// Type of the value; bytes and pickle are not checked
+        #[arg(long, value_enum, default_value = "json")]
+        codec: CodecName,
+    },
+    /// Delete a variable; exit 1 if it does not exist or --if-version does not match
+    #[command(visible_aliases = ["rm", "delete", "remove"])]
+    Del {
+        /// Plain text or a Python literal
+        #[arg(allow_negative_numbers = true, value_parser = parse_key)]
+        key: Key,
+        /// Delete only if the variable has this version
+        #[arg(long, value_name = "N")]
+        if_version: Option<u64>,
+    },
+    /// List the keys and versions of variables
+    #[command(visible_alias = "ls")]
+    List {
+        /// Only texts with this prefix, or tuples that begin with these parts: ('account',)
+        #[arg(allow_negative_numbers = true, value_parser = parse_key)]
+        prefix: Option<Key>,
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// Compare and write several variables in one transaction; exit 1 if a comparison fails
+    #[command(after_help = TXN_HELP)]
+    Txn {
+        /// Steps, one an argument; reads lines of stdin if omitted or -
+        #[arg(value_name = "STEP")]
+        steps: Vec<String>,
+    },
+    /// Print all variables at one revision
+    Dump {
+        /// Only texts with this prefix, or tuples that begin with these parts
+        #[arg(allow_negative_numbers = true, value_parser = parse_key)]
+        prefix: Option<Key>,
+        /// Read from one node, which works without a quorum but may be out of date
+        #[arg(long)]
+        local: bool,
+    },
+    /// Print the changes of variables until interrupted
+    Watch {
+        /// Only texts with this prefix, or tuples that begin with these parts
+        #[arg(allow_negative_numbers = true, value_parser = parse_key)]
+        prefix: Option<Key>,
+        /// Start at this revision instead of now
+        #[arg(long, value_name = "N")]
+        from_revision: Option<u64>,
+    },
+}
+
+const TXN_HELP: &str = "\
+Steps:
+  expect KEY VERSION   the variable must have this version
+  expect KEY absent    the variable must not exist
+  put KEY JSON         write the variable
+  del KEY              delete the variable
+
+Empty lines and lines that begin with # are ignored. At least one step is needed. Example:
+  holdfast stm txn \"expect alice 3\" \"put alice 90\" \"put ('log', 7) \\\"paid\\\"\"";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum CodecName {
+    /// A JSON text
+    Json,
+    /// Bytes
+    Bytes,
+    /// A Python pickle
+    Pickle,
+}

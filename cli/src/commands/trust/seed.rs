@@ -1,0 +1,81 @@
+//! `holdfast trust new`, and the seed of a cluster.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use holdfast_client::{Code as Status, Error};
+use holdfast_node::new_authority;
+use holdfast_proto::secrets::{CredentialFile, SeedFile};
+use holdfast_proto::v1;
+use serde_json::json;
+
+use crate::cluster::{Connection, credential, endpoints};
+use crate::commands::clients::{self, file_name, take_back};
+use crate::files::{Destination, dirs};
+use crate::output::{Failure, Outcome, Output, shell};
+
+/// The name of the seed file in a directory of credentials.
+pub(super) const FILE: &str = "seed";
+/// The name that a cluster gives its first credential.
+pub(super) const FIRST_ADMIN: &str = "admin";
+
+/// Writes the files of a cluster that does not exist yet.
+pub(super) fn new(dir: &Path, named: &[String], output: Output) -> Outcome<()> {
+    let (endpoints, list) = match named {
+        [] => (vec![endpoints::DEFAULT.to_owned()], "A:7480,B:7480,C:7480".to_owned()),
+        named => {
+            let named = endpoints::checked(named.into(), "--endpoints")?;
+            (named.clone(), named.join(","))
+        }
+    };
+    create_dir(dir)?;
+    let (authority, seed, admin) =
+        (new_authority(), dir.join(FILE), dir.join(file_name(FIRST_ADMIN)));
+    let credential = CredentialFile::new(FIRST_ADMIN, endpoints, &authority.certificate);
+    write_new(&SeedFile::new(&authority, &credential.token), &seed)?;
+    clients::write_new(&credential, &admin).map_err(|failure| take_back(failure, &[&seed]))?;
+    let text = format!(
+        "Wrote {seed} for the nodes, and {admin} for you. Keep both secret.\n\n  \
+         On each node    holdfast serve --seed {seed} {join} --advertise-client NAME:7480\n  \
+         Then, once      holdfast init --credential {admin}{ask}",
+        seed = shell::path(&seed),
+        admin = shell::path(&admin),
+        join = shell::option("--join", &list),
+        ask = if named.is_empty() { " --endpoints A:7480" } else { "" },
+    );
+    output.answer_lines(text.lines(), || {
+        let [seed, admin] = [&seed, &admin].map(|path| path.to_string_lossy());
+        json!({ "schema": "holdfast.trust.new/v1", "seed": seed, "credential": admin })
+    });
+    Ok(())
+}
+
+/// The seed of the cluster; an invalid one without names if it cannot have one.
+pub(crate) async fn stored(connection: &Connection) -> Outcome<v1::GetSeedResponse> {
+    if credential::chosen().is_none() {
+        return Ok(Default::default());
+    }
+    let read = async {
+        match connection.client.trust().seed().await {
+            Err(Error::Refused { code: Status::Unimplemented, .. }) => Ok(Default::default()),
+            read => read,
+        }
+    };
+    connection.call(read).await
+}
+
+/// Creates a private directory for a seed and credentials, unless it exists.
+pub(super) fn create_dir(dir: &Path) -> Outcome<()> {
+    dirs::refuse_dash(dir)?;
+    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    made.map_err(|error| Failure::file("create", dir, &error))
+}
+
+pub(super) fn write_new(seed: &SeedFile, path: &Path) -> Outcome<()> {
+    clients::format::refuse_existing(path).map_err(|failure| {
+        failure.help(
+            "keep it if nodes use it, and name another directory; a seed is never overwritten",
+        )
+    })?;
+    Destination::regular(path)?.write(seed.encode().as_bytes())
+}

@@ -1,0 +1,199 @@
+//! Fetches the page from the node that answered last, or from another one if that fails or is slow.
+//!
+//! Invariants:
+//! - Each request gets a new page or an error. Nothing is cached, so the page cannot stay green.
+//! - The token is sent only over TLS, to a node that has proved the CA of the same file.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
+use axum::http::{HeaderValue, Request, StatusCode};
+use axum::response::Response;
+use holdfast_proto::secrets::CredentialFile;
+use holdfast_proto::tls::{self, Transport};
+use hyper::body::Bytes;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::cluster::{Probe, credential, status};
+use crate::output::{Code, Failure, Outcome};
+use crate::words::human;
+
+/// When the next node is asked too. A node that waits for a silent peer needs half of this time.
+const NEXT_AFTER: Duration = Duration::from_secs(1);
+/// How long one node may take, also a far one.
+const ANSWER_MAX: Duration = Duration::from_secs(4);
+/// How often the members are looked up again.
+const MEMBERS_EVERY: Duration = Duration::from_secs(30);
+/// Far above a page with the longest names.
+const PAGE_BYTES_MAX: usize = 64 << 20;
+
+pub(super) struct Nodes {
+    named: Vec<String>,
+    /// The endpoints of the cluster, in the order in which they are asked.
+    order: Mutex<Vec<String>>,
+}
+
+/// Why each endpoint gave no page.
+pub(super) struct Misses(Vec<(String, Miss)>);
+
+enum Miss {
+    /// Its release has no page.
+    Old,
+    Other(String),
+}
+
+impl Nodes {
+    /// Fails unless one of these nodes, or another member of their cluster, serves the page now.
+    pub(super) async fn find(named: Vec<String>) -> Outcome<Nodes> {
+        let nodes = Nodes { order: Mutex::new(named.clone()), named };
+        nodes.add_members().await;
+        let Err(misses) = nodes.page(None).await else { return Ok(nodes) };
+        if misses.0.iter().any(|(_, miss)| matches!(miss, Miss::Old)) {
+            return Err(Failure::new(Code::Refused, "no node that answers has a status page")
+                .cause(misses.to_string())
+                .help("upgrade one node; until then, use holdfast status --watch"));
+        }
+        let told = status::look(&Probe::new(&nodes.named)).await.failure();
+        Err(told
+            .filter(|told| !matches!(told.code, Code::Degraded | Code::NoQuorum))
+            .unwrap_or_else(|| {
+                Failure::new(Code::Unreachable, "no node serves the status page")
+                    .cause(misses.to_string())
+                    .help("try again; holdfast status shows the nodes")
+            }))
+    }
+
+    /// Keeps up with nodes that join or move.
+    pub(super) async fn follow_members(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(MEMBERS_EVERY).await;
+            self.add_members().await;
+        }
+    }
+
+    /// The first page that arrives.
+    pub(super) async fn page(&self, query: Option<&str>) -> Result<Response, Misses> {
+        let target = query.map_or_else(|| "/".to_owned(), |query| format!("/?{query}"));
+        let mut waiting = self.order().clone().into_iter();
+        let (mut asking, mut misses) = (JoinSet::new(), Vec::new());
+        loop {
+            let latest = waiting.next();
+            if let Some(endpoint) = latest.clone() {
+                let target = target.clone();
+                asking.spawn(async move { (ask(&endpoint, &target).await, endpoint) });
+            }
+            let Ok(next) = timeout_at(Instant::now() + NEXT_AFTER, asking.join_next()).await else {
+                // Now, because the browser may give up before another node has answered.
+                self.order().sort_by_key(|other| Some(other) == latest.as_ref());
+                continue;
+            };
+            let Some(answer) = next else { return Err(Misses(misses)) };
+            match answer.expect("no request is aborted, and a panic ends the process") {
+                (Ok(page), endpoint) => {
+                    self.order().sort_by_key(|other| *other != endpoint);
+                    return Ok(page);
+                }
+                (Err(miss), endpoint) => misses.push((endpoint, miss)),
+            }
+        }
+    }
+
+    /// Adds the members that answer. Behind a tunnel, a member's address may lead to another cluster.
+    async fn add_members(&self) {
+        let known = self.order().clone();
+        let seen = Probe::new(&known).all(NEXT_AFTER).await;
+        let Some(ours) = known.iter().find_map(|known| seen.get(known)?.as_ref().ok()) else {
+            return;
+        };
+        let is_member =
+            |endpoint: &String| ours.members.iter().any(|it| it.client_endpoint == *endpoint);
+        let mut order = self.order();
+        order.retain(|endpoint| self.named.contains(endpoint) || is_member(endpoint));
+        for (endpoint, status) in &seen {
+            let is_ours =
+                status.as_ref().is_ok_and(|it| it.header.cluster_id == ours.header.cluster_id);
+            if is_ours && !order.contains(endpoint) {
+                order.push(endpoint.clone());
+            }
+        }
+    }
+
+    fn order(&self) -> MutexGuard<'_, Vec<String>> {
+        self.order.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Display for Misses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let spell = |(endpoint, miss): &(String, Miss)| match miss {
+            Miss::Old => format!("{endpoint}: its release has no status page"),
+            Miss::Other(cause) => format!("{endpoint}: {cause}"),
+        };
+        f.write_str(&self.0.iter().map(spell).collect::<Vec<_>>().join("; "))
+    }
+}
+
+async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
+    let answer = timeout(ANSWER_MAX, get(endpoint, target)).await;
+    let answer =
+        answer.map_err(|_| Miss::Other(format!("no answer within {}", human(ANSWER_MAX))))?;
+    let (head, body) = answer.map_err(|error| Miss::Other(error.to_string()))?.into_parts();
+    let starts_with = |kind: &[u8]| {
+        head.headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(kind))
+    };
+    if head.status == StatusCode::NOT_FOUND || starts_with(b"application/grpc") {
+        return Err(Miss::Old);
+    }
+    // Another node may know the token, or be further with its start.
+    if head.status == StatusCode::UNAUTHORIZED || head.status.is_server_error() {
+        let text = String::from_utf8_lossy(&body);
+        let line = text.lines().next().filter(|_| starts_with(b"text/plain"));
+        return Err(Miss::Other(line.map_or_else(|| head.status.to_string(), str::to_owned)));
+    }
+    let mut page = Response::new(Body::from(body));
+    *page.status_mut() = head.status;
+    for name in [CONTENT_TYPE, CONTENT_SECURITY_POLICY] {
+        page.headers_mut()
+            .extend(head.headers.get(&name).map(|value| (name.clone(), value.clone())));
+    }
+    Ok(page)
+}
+
+/// One request on a connection of its own, so that a broken one is never used again.
+async fn get(
+    endpoint: &str,
+    target: &str,
+) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
+    let stream = TcpStream::connect(endpoint).await?;
+    stream.set_nodelay(true)?;
+    // Every node accepts this name, whichever one leads to it.
+    let request = Request::get(format!("http://localhost{target}"));
+    let (stream, request): (Box<dyn Transport>, _) = match credential::chosen() {
+        None => (Box::new(stream), request),
+        Some(chosen) => {
+            // The file may have been rotated. It is missing for a moment while it is replaced.
+            let file = match chosen.path().is_file() {
+                true => CredentialFile::read(chosen.path())?,
+                false => chosen.file().clone(),
+            };
+            let mut bearer = HeaderValue::from_bytes(file.token.bearer().as_bytes())?;
+            bearer.set_sensitive(true);
+            let stream = tls::connect(stream, tls::trusting(&file.ca)?).await?;
+            (Box::new(stream), request.header(AUTHORIZATION, bearer))
+        }
+    };
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+    // It ends with the sender. Its errors are those of the request.
+    tokio::spawn(connection);
+    let (head, body) = sender.send_request(request.body(Body::empty())?).await?.into_parts();
+    Ok(Response::from_parts(head, to_bytes(Body::new(body), PAGE_BYTES_MAX).await?))
+}

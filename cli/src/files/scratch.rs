@@ -1,0 +1,69 @@
+//! A private directory for unfinished work, which goes away even if its process is killed.
+//!
+//! Its owner locks a file in it. The next scratch directory in the same place removes those whose lock is free.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use tempfile::TempDir;
+
+use crate::output::{Failure, Outcome};
+
+const PREFIX: &str = ".holdfast-scratch-";
+const OWNER: &str = "owner";
+
+pub(crate) struct Scratch {
+    // Closed first: NFS cannot remove a directory with an open file.
+    _owner: File,
+    dir: TempDir,
+}
+
+impl Scratch {
+    pub(crate) fn in_dir(parent: &Path) -> Outcome<Scratch> {
+        Scratch::create(parent).map_err(|error| Failure::file("write in", parent, &error))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    pub(crate) fn create(parent: &Path) -> io::Result<Scratch> {
+        // A directory that cannot be listed may still be written.
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            let owner = || File::options().write(true).open(entry.path().join(OWNER));
+            if entry.file_name().to_string_lossy().starts_with(PREFIX)
+                && owner().is_ok_and(|owner| owner.try_lock().is_ok())
+            {
+                // Another process may be removing it, too.
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+        let private = Permissions::from_mode(0o700);
+        let dir =
+            tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
+        // It gets its name once it is locked. Where the file system has no locks, nobody removes it.
+        let unnamed = dir.path().join("unlocked");
+        let owner = File::create(&unnamed)?;
+        if owner.try_lock().is_ok() {
+            fs::rename(unnamed, dir.path().join(OWNER))?;
+        }
+        Ok(Scratch { _owner: owner, dir })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_abandoned_directories_are_removed() -> io::Result<()> {
+        let parent = tempfile::tempdir()?;
+        let used = Scratch::create(parent.path())?;
+        let abandoned = Scratch::create(parent.path())?.dir.keep();
+        Scratch::create(parent.path())?;
+        assert!(used.path().exists() && !abandoned.exists());
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+//! Values that people write down by hand, one a line:
+//!
+//! ```text
+//! {"object": "demo", "key": "greeting", "json": "hello"}
+//! ```
+//!
+//! Such a file has no ids, no counts and no checksum, so nothing protects it from being cut short. An export has
+//! all that, and is told from it by its first line.
+
+use std::io::BufRead;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+
+use super::lines::{Bad, Lines};
+use crate::words::ObjectName;
+
+/// A value, and where it belongs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Value {
+    /// The line that it is from.
+    pub(crate) line: u64,
+    /// As the command line spells it.
+    pub(crate) object: ObjectName,
+    /// The key in that object.
+    pub(crate) key: String,
+    /// The JSON text as it was written.
+    pub(crate) json: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line<'a> {
+    object: String,
+    key: String,
+    #[serde(borrow)]
+    json: &'a RawValue,
+}
+
+/// Whether a file begins like this and not like an export.
+pub(crate) fn is_one(file: impl BufRead) -> bool {
+    #[derive(Deserialize)]
+    struct Begin {
+        object: Option<IgnoredAny>,
+        kind: Option<IgnoredAny>,
+    }
+    let Ok(Some(first)) = Lines::new(file).next() else { return false };
+    match serde_json::from_str::<Begin>(&first.text) {
+        Ok(begin) => begin.object.is_some() && begin.kind.is_none(),
+        // Somebody mistyped it.
+        Err(_) => first.text.contains("\"object\"") && first.text.contains("\"key\""),
+    }
+}
+
+/// The next value of a file; none at its end.
+pub(crate) fn next(lines: &mut Lines<impl BufRead>) -> Result<Option<Value>, Bad> {
+    let Some(line) = lines.next()? else { return Ok(None) };
+    let Line { object, key, json } =
+        serde_json::from_str(&line.text).map_err(|error| line.bad(&error))?;
+    let Ok(object) = object.parse();
+    Ok(Some(Value { line: line.number, object, key, json: json.get().to_owned() }))
+}
+
+#[cfg(test)]
+mod tests {
+    //! What people write.
+    use super::*;
+
+    fn all(text: &str) -> Result<Vec<(u64, String, String, String)>, Bad> {
+        let mut lines = Lines::new(text.as_bytes());
+        let mut all = Vec::new();
+        while let Some(Value { line, object, key, json }) = next(&mut lines)? {
+            all.push((line, object.to_string(), key, json));
+        }
+        Ok(all)
+    }
+
+    #[test]
+    fn values_are_kept_as_they_are_written() {
+        let text = "\u{feff}{\"object\": \"demo\", \"key\": \"a\", \"json\": \"hello\"}\r\n\r\n\
+                    {\"object\":\"poller/git\",\"key\":\"b\",\"json\": {\"n\": 1.10, \"n\": [ ]}}";
+        let row = |line, object: &str, key: &str, json: &str| {
+            (line, object.to_owned(), key.to_owned(), json.to_owned())
+        };
+        assert_eq!(
+            all(text),
+            Ok(vec![
+                row(1, "cli/demo", "a", "\"hello\""),
+                row(3, "poller/git", "b", "{\"n\": 1.10, \"n\": [ ]}"),
+            ])
+        );
+        assert!(is_one(text.as_bytes()));
+        let without_a_comma = "{\"object\": \"demo\" \"key\": \"a\", \"json\": 1}";
+        assert!(is_one(without_a_comma.as_bytes()));
+        for other in ["", "x", "{\"schema\":\"holdfast.export/v1\"}", "{\"kind\":\"object\"}"] {
+            assert!(!is_one(other.as_bytes()), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_bad_line_is_named_with_its_cause() {
+        let good = "{\"object\": \"demo\", \"key\": \"a\", \"json\": 1}";
+        for (bad, cause) in [
+            ("{\"object\": \"demo\", \"key\": \"a\"}\n", "missing field `json`"),
+            ("{\"object\": \"demo\", \"key\": \"a\", \"value\": 1}\n", "unknown field `value`"),
+            ("{\"object\": \"demo\", \"key\": \"a\", \"json\": hello}\n", "at character"),
+            ("{\"object\": \"demo\", \"key", "cut short"),
+            ("{\"object\": \"demo\", \"key\": \"a\"}", "missing field `json`"),
+        ] {
+            let found = all(&format!("{good}\n{bad}")).unwrap_err();
+            assert!(found.line == 2 && found.what.contains(cause), "{found:?}");
+        }
+    }
+}

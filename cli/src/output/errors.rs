@@ -1,0 +1,234 @@
+//! What the command says when it cannot do what was asked.
+//!
+//! Every error has up to three parts, and a code that `holdfast help CODE` explains offline:
+//!
+//! ```text
+//! error[no-quorum]: the cluster cannot commit writes
+//!   cause: 1 of 3 voters answers (n1); n2 unreachable 31 s, n3 unreachable 45 s
+//!    help: bring back n2 or n3. Nothing is lost; stale reads work with --local.
+//! ```
+//!
+//! Invariants: errors go to stderr, as text or (with `-o json`) as one object of the schema
+//! `holdfast.error/v1`; the exit code follows from the code alone. In text, control characters and newlines
+//! are escaped, so the parts may hold any name.
+
+use std::path::Path;
+use std::{fmt, io};
+
+use holdfast_node::ServeError;
+use serde_json::{Map, Value, json};
+
+use super::codes::Code;
+use super::escape::one_line;
+
+/// An error as people and scripts see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Failure {
+    /// The runbook section; decides the exit code.
+    pub(crate) code: Code,
+    /// What failed, naming the thing and its value.
+    pub(crate) what: String,
+    /// Why; left out where `what` says it all.
+    pub(crate) cause: Option<String>,
+    /// What to do about it.
+    pub(crate) help: Option<String>,
+    /// Further lines of the cause and of the help.
+    pub(crate) more: Box<More>,
+    /// What a script may want to read, as further members of the JSON object.
+    pub(crate) fields: Vec<(&'static str, String)>,
+}
+
+/// See [`Failure::and_cause`] and [`Failure::and_help`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct More {
+    cause: Vec<String>,
+    help: Vec<String>,
+}
+
+/// The result of whatever can fail in front of a person.
+pub(crate) type Outcome<T> = Result<T, Failure>;
+
+impl Failure {
+    /// An error with its first part only.
+    pub(crate) fn new(code: Code, what: impl Into<String>) -> Self {
+        let (what, more) = (what.into(), Box::default());
+        Self { code, what, cause: None, help: None, more, fields: Vec::new() }
+    }
+
+    /// Adds why it failed.
+    pub(crate) fn cause(mut self, cause: impl Into<String>) -> Self {
+        self.cause = Some(cause.into());
+        self
+    }
+
+    /// Adds what to do about it.
+    pub(crate) fn help(mut self, help: impl Into<String>) -> Self {
+        self.help = Some(help.into());
+        self
+    }
+
+    /// Adds a line to the cause.
+    pub(crate) fn and_cause(mut self, line: impl Into<String>) -> Self {
+        if self.cause.is_none() {
+            return self.cause(line);
+        }
+        self.more.cause.push(line.into());
+        self
+    }
+
+    /// Adds a line to the help.
+    pub(crate) fn and_help(mut self, line: impl Into<String>) -> Self {
+        if self.help.is_none() {
+            return self.help(line);
+        }
+        self.more.help.push(line.into());
+        self
+    }
+
+    /// Adds a member to the JSON object.
+    pub(crate) fn field(mut self, name: &'static str, value: impl fmt::Display) -> Self {
+        self.fields.push((name, value.to_string()));
+        self
+    }
+
+    /// An error about a file or directory of this machine.
+    pub(crate) fn file(verb: &str, path: &Path, error: &io::Error) -> Self {
+        use io::ErrorKind::{BrokenPipe, QuotaExceeded, StorageFull};
+        let help = if error.kind() == BrokenPipe {
+            "the program that read it has ended, and what it got is incomplete"
+        } else if [StorageFull, QuotaExceeded].contains(&error.kind()) {
+            "free space on that disk, or choose another one"
+        } else {
+            "make that place readable and writable for this user, or choose another one"
+        };
+        Self::new(Code::LocalFiles, format!("cannot {verb} {}", path.display()))
+            .cause(error.to_string())
+            .help(help)
+    }
+
+    /// Something that cannot happen did.
+    pub(crate) fn bug(what: impl Into<String>) -> Self {
+        Self::new(Code::Bug, what).help("please report this with the command and what it printed")
+    }
+
+    /// The three parts as text, with the colour codes that the printer strips where unwanted.
+    pub(crate) fn to_text(&self) -> String {
+        let red = anstyle::AnsiColor::Red.on_default().bold();
+        let mut text = format!("{red}error[{}]{red:#}: {}", self.code.name(), one_line(&self.what));
+        for (label, lines) in self.parts() {
+            // Further lines of a part stand below its first one.
+            for (nth, line) in lines.into_iter().enumerate() {
+                let label = if nth == 0 { format!("{label}:") } else { String::new() };
+                text += &format!("\n{label:>8} {}", one_line(line));
+            }
+        }
+        text
+    }
+
+    /// The object that `-o json` prints on stderr.
+    pub(crate) fn to_json(&self) -> Value {
+        let mut object = Map::new();
+        object.insert("schema".into(), json!("holdfast.error/v1"));
+        object.insert("code".into(), json!(self.code.name()));
+        object.insert("exit".into(), json!(self.code.exit().number()));
+        object.insert("what".into(), json!(self.what));
+        for (label, lines) in self.parts() {
+            object.insert(label.into(), json!((!lines.is_empty()).then(|| lines.join("\n"))));
+        }
+        for (name, value) in &self.fields {
+            object.insert((*name).into(), json!(value));
+        }
+        Value::Object(object)
+    }
+
+    /// Reads back the last error that a process of ours printed as text, for instance a node into
+    /// its log. None if there is none of a code that we know.
+    pub(crate) fn parse_last(text: &str) -> Option<Self> {
+        // A log may hold colours if somebody forced them.
+        let text = anstream::adapter::strip_str(text).to_string();
+        let lines: Vec<&str> = text.lines().collect();
+        let start = lines.iter().rposition(|line| line.starts_with("error["))?;
+        let (code, what) = lines[start].strip_prefix("error[")?.split_once("]: ")?;
+        let mut failure = Self::new(Code::from_name(code)?, what);
+        for line in &lines[start + 1..] {
+            if let Some(cause) = line.strip_prefix("  cause: ") {
+                failure.cause = Some(cause.into());
+            } else if let Some(help) = line.strip_prefix("   help: ") {
+                failure.help = Some(help.into());
+            } else {
+                break;
+            }
+        }
+        Some(failure)
+    }
+
+    fn parts(&self) -> [(&'static str, Vec<&str>); 2] {
+        [("cause", &self.cause, &self.more.cause), ("help", &self.help, &self.more.help)].map(
+            |(label, first, more)| (label, first.iter().chain(more).map(String::as_str).collect()),
+        )
+    }
+}
+
+impl From<ServeError> for Failure {
+    fn from(error: ServeError) -> Failure {
+        let code = Code::from_name(error.code()).unwrap_or(Code::Bug);
+        let failure = Failure::new(code, error.what());
+        let help = Some(error.help().to_owned()).filter(|help| !help.is_empty());
+        Failure { help, ..error.cause().lines().fold(failure, Failure::and_cause) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! The shape of errors: text, JSON, and back from a node's log.
+    use super::*;
+
+    fn no_quorum() -> Failure {
+        Failure::new(Code::NoQuorum, "the cluster cannot commit writes")
+            .cause("1 of 3 voters answers (n1); n2 unreachable 31 s, n3 unreachable 45 s")
+            .help("bring back n2 or n3. Nothing is lost; stale reads work with --local.")
+    }
+
+    #[test]
+    fn text_has_three_parts() {
+        let plain = anstream::adapter::strip_str(&no_quorum().to_text()).to_string();
+        assert_eq!(
+            plain,
+            "error[no-quorum]: the cluster cannot commit writes\n  cause: 1 of 3 voters answers \
+             (n1); n2 unreachable 31 s, n3 unreachable 45 s\n   help: bring back n2 or n3. Nothing \
+             is lost; stale reads work with --local."
+        );
+    }
+
+    #[test]
+    fn a_name_is_escaped_in_text_and_exact_in_json() {
+        let name = "a\n\x1b[2J";
+        let failure = Failure::new(Code::Absent, name).and_cause(name).and_cause("b").help(name);
+        assert_eq!(
+            failure.to_text().split_once(": ").unwrap().1,
+            "a\\n\\u{1b}[2J\n  cause: a\\n\\u{1b}[2J\n         b\n   help: a\\n\\u{1b}[2J"
+        );
+        assert_eq!(failure.to_json()["cause"], "a\n\x1b[2J\nb");
+    }
+
+    #[test]
+    fn json_has_a_schema_and_the_exit_code() {
+        let text = serde_json::to_string(&no_quorum().field("voters", 3).to_json()).unwrap();
+        assert_eq!(
+            text,
+            "{\"cause\":\"1 of 3 voters answers (n1); n2 unreachable 31 s, n3 unreachable 45 s\",\
+             \"code\":\"no-quorum\",\"exit\":4,\"help\":\"bring back n2 or n3. Nothing is lost; \
+             stale reads work with --local.\",\"schema\":\"holdfast.error/v1\",\"voters\":\"3\",\
+             \"what\":\"the cluster cannot commit writes\"}"
+        );
+    }
+
+    #[test]
+    fn the_last_error_is_read_back_from_a_log() {
+        let plain = anstream::adapter::strip_str(&no_quorum().to_text()).to_string();
+        let log = format!("error[bug]: an older one\nsome line\n{plain}\n");
+        assert_eq!(Failure::parse_last(&log), Some(no_quorum()));
+        assert_eq!(Failure::parse_last("nothing here"), None);
+        assert_eq!(Failure::parse_last("error[who-knows]: x"), None);
+    }
+}

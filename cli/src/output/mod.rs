@@ -1,0 +1,332 @@
+//! Prints answers and errors: text for people, JSON for scripts.
+//!
+//! Invariants:
+//! - Stdout carries only the answer. A reader that has exited (`| head`) is not an error.
+//! - A JSON answer is one object with a `schema`. With `-o jsonl` it is one line, and a list has one line per item.
+//! - 64-bit numbers are strings, because JavaScript and jq round them. Counts and milliseconds are numbers.
+//! - Bytes that are not text are `{"base64": …}`.
+//!
+//! Commands pass names unchanged. Each text is printed as one line, with control characters and newlines escaped
+//! ([`escape`]). To print several lines, pass several texts.
+
+pub(crate) mod codes;
+mod errors;
+pub(crate) mod escape;
+mod progress;
+pub(crate) mod runbook;
+pub(crate) mod shell;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::process;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base64::Engine as _;
+use clap::ValueEnum;
+use comfy_table::ContentArrangement;
+use serde_json::{Value, json};
+
+pub(crate) use codes::{Code, Exit};
+pub(crate) use errors::{Failure, Outcome};
+pub(crate) use escape::{Audience, one_line};
+pub(crate) use progress::Progress;
+
+static IS_NODE: AtomicBool = AtomicBool::new(false);
+
+/// The values of `--output`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub(crate) enum Format {
+    /// For people.
+    #[default]
+    Text,
+    /// One JSON object.
+    Json,
+    /// JSON on one line; lists and streams print one object a line.
+    Jsonl,
+}
+
+impl Format {
+    /// Finds the format in unparsed arguments, for errors that occur before or during parsing.
+    pub(crate) fn guess(words: &[OsString]) -> Self {
+        let mut format = Self::Text;
+        // An argument that is not UTF-8 cannot name a format.
+        let mut words = words.iter().map(|word| word.to_str().unwrap_or_default()).peekable();
+        while let Some(word) = words.next() {
+            let value = match word {
+                "-o" | "--output" => words.peek().copied().unwrap_or_default(),
+                _ => word
+                    .strip_prefix("--output=")
+                    .or_else(|| word.strip_prefix("-o="))
+                    .or_else(|| word.strip_prefix("-o"))
+                    .unwrap_or_default(),
+            };
+            if let Ok(found) = Self::from_str(value, false) {
+                format = found;
+            }
+        }
+        format
+    }
+}
+
+/// Prints the answers, notes and errors of one command.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Output {
+    pub(crate) format: Format,
+}
+
+impl Output {
+    /// Prints one answer: a line for people, or the object built by `json` for scripts.
+    pub(crate) fn answer(self, line: &str, json: impl FnOnce() -> Value) {
+        self.answer_lines([line], json);
+    }
+
+    /// Like [`Output::answer`], with several lines.
+    pub(crate) fn answer_lines(
+        self,
+        lines: impl IntoIterator<Item = impl AsRef<str>>,
+        json: impl FnOnce() -> Value,
+    ) {
+        print(&self.render(Audience::of(&io::stdout()), lines, json));
+    }
+
+    /// Like [`Output::answer_lines`], for a command whose stdout carries a file.
+    pub(crate) fn answer_on_stderr(
+        self,
+        lines: impl IntoIterator<Item = impl AsRef<str>>,
+        json: impl FnOnce() -> Value,
+    ) {
+        let text = self.render(Audience::of(&io::stderr()), lines, json);
+        let _gone = writeln!(io::stderr(), "{text}");
+    }
+
+    /// Prints an answer that programs read as text. A pipe gets it unescaped.
+    pub(crate) fn answer_verbatim(self, text: &str, json: impl FnOnce() -> Value) {
+        match self.format {
+            Format::Text => self.raw(text.as_bytes()),
+            Format::Json | Format::Jsonl => self.answer("", json),
+        }
+    }
+
+    /// Prints a list as a table, or as one JSON object with the rows under `member`. With `-o jsonl`, each row is one
+    /// line and has the schema.
+    pub(crate) fn list(self, schema: &str, member: &str, table: &Table, rows: Vec<Value>) {
+        match self.format {
+            Format::Text => print(&table_text(table)),
+            Format::Json => self.answer("", || json!({ "schema": schema, member: rows })),
+            Format::Jsonl => rows.into_iter().for_each(|row| print_json(&with_schema(schema, row))),
+        }
+    }
+
+    /// Prints stored bytes. A pipe gets them unchanged.
+    pub(crate) fn bytes(self, bytes: &[u8]) {
+        write(&Audience::of(&io::stdout()).bytes(bytes));
+    }
+
+    /// Like [`Output::bytes`], followed by a newline.
+    pub(crate) fn raw(self, bytes: &[u8]) {
+        self.bytes(&[bytes, b"\n"].concat());
+    }
+
+    /// Prints a remark on stderr, unless the format is JSON.
+    pub(crate) fn note(self, line: &str) {
+        self.note_styled(&one_line(line));
+    }
+
+    /// Like [`Output::note`], for trusted text with colours. Nothing is escaped.
+    pub(crate) fn note_styled(self, text: &str) {
+        if self.format == Format::Text {
+            let _gone = writeln!(anstream::stderr(), "{text}");
+        }
+    }
+
+    /// Prints an error on stderr, in the format of the answer.
+    pub(crate) fn failure(self, failure: &Failure) {
+        // Errors quote arguments, and a user may have typed a secret in the wrong place.
+        let hide = holdfast_proto::secrets::redacted;
+        if self.format == Format::Text {
+            return self.note_styled(&hide(&failure.to_text()));
+        }
+        let json = self.render(Audience::of(&io::stderr()), [""], || failure.to_json());
+        // If stderr is closed, there is nowhere to report that.
+        let _gone = writeln!(io::stderr(), "{}", hide(&json));
+    }
+
+    fn render(
+        self,
+        audience: Audience,
+        lines: impl IntoIterator<Item = impl AsRef<str>>,
+        json: impl FnOnce() -> Value,
+    ) -> String {
+        match self.format {
+            Format::Text => {
+                let lines: Vec<_> = lines.into_iter().map(|line| one_line(line.as_ref())).collect();
+                lines.join("\n")
+            }
+            Format::Json => audience.json(format!("{:#}", json())),
+            Format::Jsonl => audience.json(json().to_string()),
+        }
+    }
+}
+
+/// A table without borders, like that of `docker ps`. Cells are escaped, so each row is one line.
+#[derive(Debug)]
+pub(crate) struct Table(comfy_table::Table);
+
+/// A table with this header.
+pub(crate) fn table(header: &[&str]) -> Table {
+    let mut table = comfy_table::Table::new();
+    table.load_style(comfy_table::presets::NOTHING);
+    table.set_content_arrangement(ContentArrangement::Disabled);
+    table.set_header(header.iter().copied());
+    Table(table)
+}
+
+impl Table {
+    /// Adds a row.
+    pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
+        self.0.add_row(cells.into_iter().map(|cell| one_line(cell.as_ref())));
+    }
+}
+
+/// Bytes as JSON: a string if they are UTF-8, otherwise `{"base64": …}`.
+pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => json!(text),
+        Err(_) => json!({ "base64": base64::engine::general_purpose::STANDARD.encode(bytes) }),
+    }
+}
+
+/// Bytes as text if they are UTF-8, otherwise a description.
+pub(crate) fn bytes_text(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => text.to_owned(),
+        Err(_) => format!("<{} bytes that are not text>", bytes.len()),
+    }
+}
+
+/// Like [`bytes_text`], with line breaks and tabs as blanks. That keeps the meaning of a JSON text.
+pub(crate) fn bytes_line(bytes: &[u8]) -> String {
+    one_line(&bytes_text(bytes).replace(['\n', '\r', '\t'], " "))
+}
+
+/// Adds the schema to a JSON object.
+fn with_schema(schema: &str, row: Value) -> Value {
+    let mut object = row;
+    if let Value::Object(members) = &mut object {
+        members.insert("schema".to_owned(), json!(schema));
+    }
+    object
+}
+
+/// A table as text, without blanks at the ends of its lines.
+pub(crate) fn table_text(table: &Table) -> String {
+    // The library pads each cell on both sides, including the first.
+    let line = |line: String| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned();
+    table.0.lines().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Marks this process as a node, which keeps running when its output cannot be written.
+pub(crate) fn become_node() {
+    IS_NODE.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn is_node() -> bool {
+    IS_NODE.load(Ordering::Relaxed)
+}
+
+/// Prints a line of an answer.
+pub(crate) fn print_line(line: &str) {
+    print(&one_line(line));
+}
+
+/// Prints an object of a stream, on one line.
+pub(crate) fn print_json(value: &Value) {
+    print(&Audience::of(&io::stdout()).json(value.to_string()));
+}
+
+/// Prints trusted text without escaping it. Only a terminal gets its colours.
+pub(crate) fn print_styled(text: &str) {
+    let mut stdout = anstream::stdout();
+    leave_if_unwritten(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
+}
+
+fn print(escaped: &str) {
+    write(format!("{escaped}\n").as_bytes());
+}
+
+fn write(bytes: &[u8]) {
+    let mut stdout = io::stdout().lock();
+    leave_if_unwritten(stdout.write_all(bytes).and_then(|()| stdout.flush()));
+}
+
+/// Exits if the answer could not be written, silently if the reader has exited (`| head`). A node keeps running.
+fn leave_if_unwritten(written: io::Result<()>) {
+    let Err(error) = written else { return };
+    if is_node() {
+        return tracing::warn!("cannot write to standard output: {error}");
+    }
+    if error.kind() == io::ErrorKind::BrokenPipe {
+        process::exit(0);
+    }
+    let failure = Failure::file("write", "stdout".as_ref(), &error)
+        .help("the command was carried out, but its answer is incomplete");
+    Output { format: Format::guess(&Vec::from_iter(std::env::args_os())) }.failure(&failure);
+    process::exit(failure.code.exit().number().into());
+}
+
+#[cfg(test)]
+mod tests {
+    //! The shape of answers that scripts rely on.
+    use super::*;
+
+    #[test]
+    fn bytes_that_are_not_text_are_base64() {
+        assert_eq!(bytes_json(b"\"hello\"").to_string(), r#""\"hello\"""#);
+        assert_eq!(bytes_json(&[0xff, 0x00, 0x10]).to_string(), r#"{"base64":"/wAQ"}"#);
+        assert_eq!(bytes_text(&[0xff]), "<1 bytes that are not text>");
+    }
+
+    #[test]
+    fn the_format_is_guessed_from_raw_arguments() {
+        let words = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
+        assert_eq!(Format::guess(&words("holdfast ps -o json --bogus")), Format::Json);
+        assert_eq!(Format::guess(&words("holdfast -ojsonl bogus")), Format::Jsonl);
+        assert_eq!(Format::guess(&words("holdfast --output=json")), Format::Json);
+        assert_eq!(Format::guess(&words("holdfast up --name json")), Format::Text);
+    }
+
+    #[test]
+    fn a_name_cannot_add_a_line_and_json_changes_only_on_a_terminal() {
+        let name = "a\n\x7f\u{9b}";
+        let render =
+            |format, audience| Output { format }.render(audience, [name, "b"], || json!(name));
+        assert_eq!(render(Format::Text, Audience::Program), "a\\n\\u{7f}\\u{9b}\nb");
+        assert_eq!(render(Format::Json, Audience::Program), "\"a\\n\x7f\u{9b}\"");
+        assert_eq!(render(Format::Jsonl, Audience::Terminal), r#""a\n\u007f\u009b""#);
+    }
+
+    #[test]
+    fn a_row_of_jsonl_names_its_schema() {
+        let row = with_schema("holdfast.members/v1", json!({ "node": "n1" }));
+        assert_eq!(row.to_string(), r#"{"node":"n1","schema":"holdfast.members/v1"}"#);
+    }
+
+    #[test]
+    fn tables_have_no_borders_and_no_trailing_blanks() {
+        let mut members = table(&["NODE", "ROLE"]);
+        members.add_row(["n1", "leader"]);
+        members.add_row(["n12", ""]);
+        assert_eq!(table_text(&members), "NODE  ROLE\nn1    leader\nn12");
+    }
+
+    #[test]
+    fn a_row_is_one_line_whatever_its_names_hold() {
+        let mut keys = table(&["KEY", "VALUE"]);
+        keys.add_row(["a\nb\tc\u{1b}[31m", "1"]);
+        keys.add_row(["é", "2"]);
+        assert_eq!(
+            table_text(&keys),
+            "KEY                VALUE\na\\nb\\tc\\u{1b}[31m  1\né                  2"
+        );
+    }
+}

@@ -1,0 +1,54 @@
+//! The runbook, carried in the binary, so that `holdfast help CODE` works when nothing else does.
+
+use super::codes::Code;
+
+/// A link to `docs/runbook.md`, whose sections are named after the codes.
+const RUNBOOK: &str = include_str!("runbook.txt");
+
+/// The section of a code, heading included; none if it has none, which a test rules out.
+pub(crate) fn section(code: Code) -> Option<&'static str> {
+    find(RUNBOOK, code.name())
+}
+
+fn find(text: &'static str, name: &str) -> Option<&'static str> {
+    let heading = format!("## {name}\n");
+    let begin = match text.starts_with(&heading) {
+        true => 0,
+        false => text.find(&format!("\n{heading}"))? + 1,
+    };
+    let section = &text[begin..];
+    let end = section[heading.len()..].find("\n## ").map_or(section.len(), |e| e + heading.len());
+    Some(section[..end].trim_end())
+}
+
+#[cfg(test)]
+mod tests {
+    //! Every code that can be printed is explained, and nothing else is.
+    use super::*;
+
+    #[test]
+    fn every_code_has_a_section_that_says_what_to_do() {
+        for code in Code::ALL {
+            let section = section(*code).unwrap_or_else(|| panic!("no section {}", code.name()));
+            assert!(section.contains("**What to do.**"), "{}", code.name());
+            assert!(section.contains("**What it means.**"), "{}", code.name());
+            let exit = format!("Exit code {}.", code.exit().number());
+            assert!(section.contains(&exit), "{} does not say {exit}", code.name());
+        }
+    }
+
+    #[test]
+    fn every_section_is_a_code() {
+        for name in RUNBOOK.lines().filter_map(|line| line.strip_prefix("## ")) {
+            assert!(Code::from_name(name).is_some(), "{name} is no code");
+        }
+    }
+
+    #[test]
+    fn a_section_ends_where_the_next_begins() {
+        const TEXT: &str = "# x\n\n## a\none\n\n## ab\ntwo\n";
+        assert_eq!(find(TEXT, "a"), Some("## a\none"));
+        assert_eq!(find(TEXT, "ab"), Some("## ab\ntwo"));
+        assert_eq!(find(TEXT, "b"), None);
+    }
+}

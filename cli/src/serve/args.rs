@@ -1,0 +1,111 @@
+//! The flags of `holdfast serve`, which `join` and `config show` share.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser as _};
+use clap::{ArgAction, Args};
+use holdfast_node::config::LogFormat;
+
+const LOG_HELP: &str = "\
+Logging:
+  The node logs to standard error. HOLDFAST_LOG sets the levels: off, error, warn, info, debug or
+  trace, for everything or as MODULE=LEVEL, separated by commas.
+  [default: warn,openraft=error,holdfast=info]";
+
+/// A setting that is absent here comes from the configuration file, or else has its default.
+#[derive(Debug, Default, Clone, Args)]
+#[command(after_help = LOG_HELP)]
+pub(crate) struct ServeArgs {
+    /// Configuration file (TOML); keys are these flags with underscores; - reads stdin
+    #[arg(long, env = "HOLDFAST_CONFIG", value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Data directory of this node
+    #[arg(long, env = "HOLDFAST_DATA_DIR", value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Address to serve clients on [default: 127.0.0.1:7480; with a seed, all addresses]
+    #[arg(long, env = "HOLDFAST_CLIENT_ADDR", value_name = "IP:PORT")]
+    pub(crate) client_addr: Option<SocketAddr>,
+    /// Address to serve other nodes on [default: port 7481 at the client address]
+    #[arg(long, env = "HOLDFAST_PEER_ADDR", value_name = "IP:PORT")]
+    pub(crate) peer_addr: Option<SocketAddr>,
+    /// Address that clients connect to [default: the client address; with a seed, the entry of join that
+    /// has this machine's host name]
+    #[arg(long, env = "HOLDFAST_ADVERTISE_CLIENT", value_name = "HOST:PORT")]
+    pub(crate) advertise_client: Option<String>,
+    /// Address that other nodes connect to [default: the peer port at the host of advertise-client, or
+    /// the peer address]
+    #[arg(long, env = "HOLDFAST_ADVERTISE_PEER", value_name = "HOST:PORT")]
+    pub(crate) advertise_peer: Option<String>,
+    /// Further names of this node for HTTP clients, such as that of a proxy; its certificate lists them too
+    #[arg(long, env = "HOLDFAST_ALLOW_HOST", value_delimiter = ',', value_name = "HOST,…")]
+    pub(crate) allow_host: Vec<String>,
+    /// Source address of connections to other nodes [default: chosen by the system]
+    #[arg(long, env = "HOLDFAST_PEER_SOURCE_ADDR", value_name = "IP")]
+    pub(crate) peer_source_addr: Option<IpAddr>,
+    /// Id of this node [default: that of its directory, or chosen by the cluster]
+    #[arg(long, env = "HOLDFAST_NODE_ID", value_name = "N")]
+    pub(crate) node_id: Option<u64>,
+    /// Form a new cluster if the data directory is empty. Not for unit files; use holdfast form
+    #[arg(long, conflicts_with = "join")]
+    pub(crate) form: bool,
+    /// Client endpoints of the cluster to join; ignored once the node has joined
+    #[arg(long, env = "HOLDFAST_JOIN", value_delimiter = ',', value_name = "HOST:PORT,…")]
+    pub(crate) join: Vec<String>,
+    /// Seed file from holdfast trust new; join then lists all nodes, and an empty node waits for holdfast init
+    #[arg(long, env = "HOLDFAST_SEED", value_name = "FILE")]
+    pub(crate) seed: Option<PathBuf>,
+    /// Secure a new cluster even on loopback; beyond loopback that is the default
+    #[arg(long, conflicts_with = "insecure_network")]
+    pub(crate) secure: bool,
+    /// Use no TLS and no credentials beyond loopback; the data directory remembers it
+    #[arg(long, env = "HOLDFAST_INSECURE_NETWORK")]
+    #[arg(action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
+    pub(crate) insecure_network: bool,
+    /// Add an admin and write admin.credential in the data directory, if all admins' files are lost
+    #[arg(long)]
+    pub(crate) new_admin: bool,
+    /// Confirm that the data directory was copied here on purpose. If the unmoved voters are no majority, the
+    /// nodes wait for all voters and continue as a new cluster, without leases
+    #[arg(long)]
+    pub(crate) moved: bool,
+    /// Heartbeat interval of the leader, in milliseconds [default: 50]
+    #[arg(long, env = "HOLDFAST_HEARTBEAT_MS", value_name = "MS")]
+    pub(crate) heartbeat_ms: Option<u64>,
+    /// Minimum election timeout, in milliseconds [default: 150]
+    #[arg(long, env = "HOLDFAST_ELECTION_MIN_MS", value_name = "MS")]
+    pub(crate) election_min_ms: Option<u64>,
+    /// Maximum election timeout, in milliseconds [default: 300]
+    #[arg(long, env = "HOLDFAST_ELECTION_MAX_MS", value_name = "MS")]
+    pub(crate) election_max_ms: Option<u64>,
+    /// Log entries between two snapshots
+    #[arg(long, env = "HOLDFAST_SNAPSHOT_EVERY_ENTRIES", value_name = "N")]
+    pub(crate) snapshot_every_entries: Option<u64>,
+    /// Log entries kept after a snapshot, for nodes that were away
+    #[arg(long, env = "HOLDFAST_LOG_KEEP_ENTRIES", value_name = "N")]
+    pub(crate) log_keep_entries: Option<u64>,
+    /// Maximum size of the state, in bytes; growth beyond it is refused [default: 2147483648, less under a memory limit]
+    #[arg(long, env = "HOLDFAST_QUOTA_BYTES", value_name = "N")]
+    pub(crate) quota_bytes: Option<u64>,
+    /// Minimum free disk space, in bytes; growth is refused below it [default: 268435456]
+    #[arg(long, env = "HOLDFAST_DISK_FLOOR_BYTES", value_name = "N")]
+    pub(crate) disk_floor_bytes: Option<u64>,
+    /// Format of the log on stderr [default: text]
+    #[arg(long, env = "HOLDFAST_LOG_FORMAT", value_name = "FORMAT", value_parser = log_format())]
+    pub(crate) log_format: Option<LogFormat>,
+    /// For tests only: never sync; a power cut loses acknowledged writes
+    #[arg(long, env = "HOLDFAST_UNSAFE_NO_SYNC", hide = true)]
+    #[arg(action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
+    pub(crate) unsafe_no_sync: bool,
+    /// Leave the session of whoever started us, so that closing their terminal does not reach us
+    #[arg(long, hide = true)]
+    pub(crate) own_session: bool,
+}
+
+fn log_format() -> impl clap::builder::TypedValueParser<Value = LogFormat> {
+    let formats = [LogFormat::Text, LogFormat::Json];
+    PossibleValuesParser::new(formats.map(LogFormat::name)).map(move |name| {
+        let found = formats.into_iter().find(|format| format.name() == name);
+        found.expect("only possible values come here")
+    })
+}

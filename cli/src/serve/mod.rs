@@ -1,0 +1,193 @@
+//! `holdfast serve`: one node in the foreground.
+//!
+//! Settings come from flags, then the environment, then the configuration file, then the default.
+//! SIGTERM and SIGINT stop the node in good order; a second one at once.
+
+pub(crate) mod addresses;
+mod args;
+mod cgroup;
+pub(crate) mod config_file;
+pub(crate) mod log;
+mod memory;
+pub(crate) mod settings;
+mod settle;
+
+use std::env;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use holdfast_node::{Access, Protection};
+use holdfast_proto::secrets::JoinLine;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::{Level, Metadata};
+
+use crate::files::input;
+use crate::output::{Exit, Failure, Outcome, Output, become_node, shell};
+use config_file::ConfigFile;
+
+pub(crate) use args::ServeArgs;
+pub(crate) use settle::settle;
+
+/// How long threads that still block are waited for once the node has stopped.
+const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
+/// With fewer file descriptors a site of a few hundred clients comes near the limit of connections.
+const DESCRIPTORS_FEW: u64 = 2048;
+
+/// Set by the first SIGTERM or SIGINT.
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
+
+/// Runs a node until it is told to stop.
+pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
+    become_node();
+    let mut access = Access::default();
+    if args.secure {
+        access.protection = Protection::Secured;
+    } else if args.insecure_network {
+        access.protection = Protection::Insecure;
+    }
+    // Not after `holdfast form`: the output of a service goes to a log.
+    if args.form {
+        access.on_formed = Some(Box::new(move |admin, lines| {
+            let (admin, lines) = (admin.to_owned(), lines.to_vec());
+            // Not on a thread of the runtime: stdout may be a full pipe.
+            std::thread::spawn(move || print_first(&admin, &lines, output));
+        }));
+    }
+    run_with(args, config_file::of(args.config.as_deref())?, access)
+}
+
+/// As [`run`], with the configuration file and the way into the cluster given.
+pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -> Outcome<Exit> {
+    become_node();
+    if args.own_session {
+        // Fails only if we lead a session already, which is what we want.
+        let _leads = rustix::process::setsid();
+    }
+    access.new_admin = args.new_admin;
+    let config = settle(args, file)?;
+    let given_back = memory::give_back();
+    log::start(config.log_format, is_part_of_stopping)?;
+    if let Err(error) = given_back {
+        tracing::warn!(%error, "unused memory is not returned to the system");
+    }
+    raise_descriptor_limit();
+    match cgroup::quota_bytes() {
+        Some(fits) if fits == config.quota_bytes => {
+            tracing::info!("the quota is {fits} bytes, to fit the memory limit")
+        }
+        Some(fits) if fits < config.quota_bytes => {
+            tracing::warn!("the quota may exceed the memory limit, which fits --quota-bytes {fits}")
+        }
+        Some(_) | None => {}
+    }
+    tracing::info!(
+        "holdfast {} starts with its data in {}; look at it: holdfast status {}",
+        env!("CARGO_PKG_VERSION"),
+        config.data_dir.display(),
+        shell::option(
+            "--endpoints",
+            &config.advertise_client.clone().unwrap_or_else(|| config.client_addr.to_string())
+        ),
+    );
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(workers())
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::bug(format!("cannot start the runtime: {error}")))?;
+    let served = runtime.block_on(async {
+        let stop = stop_signal()?;
+        Outcome::Ok(holdfast_node::serve_with(config, access, Box::pin(stop)).await)
+    });
+    // Whatever still blocks a thread must not hold up a supervisor.
+    runtime.shutdown_timeout(SHUTDOWN_WITHIN);
+    match served? {
+        Ok(()) => Ok(Exit::Done),
+        Err(error) if !error.asks_restart() => Err(error.into()),
+        Err(_) if IS_STOPPING.load(Ordering::Relaxed) => Ok(Exit::Done),
+        Err(error) if args.config.as_deref().is_some_and(input::is_read_once) => {
+            Err(Failure::from(error).cause("it cannot read its configuration a second time"))
+        }
+        Err(error) => {
+            Err(Failure::from(error).cause(holdfast_node::process::restart().to_string()))
+        }
+    }
+}
+
+/// One thread for each processor but one, which is left to the threads that write to the disk. More only wake
+/// each other.
+fn workers() -> usize {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    processors.saturating_sub(1).max(1)
+}
+
+/// Raises the limit of open files to the highest one that this process may set. Each connection
+/// needs a descriptor, and the usual limit is for programs that call `select`.
+fn raise_descriptor_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    let highest = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let reached = match setrlimit(Resource::Nofile, highest) {
+        Ok(()) => limit.maximum,
+        Err(_) => limit.current,
+    };
+    if let Some(few) = reached.filter(|reached| *reached < DESCRIPTORS_FEW) {
+        tracing::warn!(
+            "this process may open {few} files, connections included; raise the hard limit \
+             (LimitNOFILE= in the unit, or ulimit -Hn)"
+        );
+    }
+}
+
+/// openraft reports an error for each append that arrives after it has stopped. The node itself logs failures of
+/// its disk.
+fn is_part_of_stopping(event: &Metadata<'_>) -> bool {
+    IS_STOPPING.load(Ordering::Relaxed)
+        && *event.level() == Level::ERROR
+        && event.target().starts_with("openraft")
+}
+
+/// Ends with the first SIGTERM or SIGINT; the second one ends the process.
+fn stop_signal() -> Outcome<impl Future<Output = ()>> {
+    let listen = |kind| {
+        signal(kind).map_err(|error| Failure::bug(format!("cannot listen for signals: {error}")))
+    };
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let (stop, stopped) = tokio::sync::oneshot::channel();
+    tokio::spawn(async move {
+        let mut stop = Some(stop);
+        loop {
+            let exit = tokio::select! {
+                _ = terminate.recv() => Exit::Terminated,
+                _ = interrupt.recv() => Exit::Interrupted,
+            };
+            IS_STOPPING.store(true, Ordering::Relaxed);
+            match stop.take() {
+                // The receiver is gone only when the node has stopped by itself.
+                Some(stop) => drop(stop.send(())),
+                None => std::process::exit(exit.number().into()),
+            }
+        }
+    });
+    Ok(async move {
+        // An error would mean that the task above has ended, which it never does.
+        let _ended = stopped.await;
+    })
+}
+
+/// Says what to do with a cluster that has just been formed.
+fn print_first(admin: &Path, lines: &[JoinLine], output: Output) {
+    let commands: Vec<String> = lines.iter().map(shell::join).collect();
+    let text = format!(
+        "Formed a secured cluster. Within an hour, run each of these lines on one other machine:\n\n  {}\n\n  \
+         Look    holdfast status --credential {file}\n  \
+         More    holdfast members invite --credential {file}",
+        commands.join("\n  "),
+        file = shell::path(admin),
+    );
+    output.answer_lines(text.lines(), || {
+        json!({ "schema": "holdfast.serve/v1", "credential": admin.to_string_lossy(), "commands": commands })
+    });
+}

@@ -1,0 +1,12 @@
+//! Names, durations and counts, as users type and read them. The node has the wording that its status page shares.
+
+mod names;
+mod nearest;
+mod units;
+
+pub(crate) use holdfast_node::words::{
+    can_fail, counted, fine, fine_millis, human, listed, millis, node_name, role as member_role,
+};
+pub(crate) use names::{NodeRef, ObjectName};
+pub(crate) use nearest::nearest;
+pub(crate) use units::{clock_time, measured, parse_duration};
