@@ -9,31 +9,32 @@ use std::time::Duration;
 
 use openraft::{SnapshotPolicy, async_runtime::WatchReceiver as _};
 
-use crate::alarm::Alarms;
 use crate::config::Config;
-use crate::forward::Forwarder;
-use crate::leadership;
-use crate::measures::Measures;
-use crate::node::Node;
-use crate::propose::Proposer;
-use crate::quota::Quota;
-use crate::raft::appends::REDIAL_AFTER;
-use crate::raft::committed::Committed;
+use crate::monitoring::alarm::Alarms;
 use crate::raft::convert;
-use crate::raft::inbox::Inbox;
-use crate::raft::log::Log;
-use crate::raft::machine::{Applied, StateMachine, applied_index, snapshot_meta};
 use crate::raft::network::Peers;
-use crate::raft::outbox::Factory;
 use crate::raft::peer::SnapshotCounters;
-use crate::raft::repair::open_log;
+use crate::raft::replication::appends::REDIAL_AFTER;
+use crate::raft::replication::committed::Committed;
+use crate::raft::replication::inbox::Inbox;
+use crate::raft::replication::outbox::Factory;
 use crate::raft::roster::Trust;
+use crate::raft::storage::log::Log;
+use crate::raft::storage::machine::{Applied, StateMachine, applied_index, snapshot_meta};
+use crate::raft::storage::repair::open_log;
 use crate::raft::types::{Member, Raft};
-use crate::read::Reads;
+use crate::request::counters::Counters;
+use crate::request::forward::Forwarder;
+use crate::request::leadership;
+use crate::request::node::Node;
+use crate::request::propose::Proposer;
+use crate::request::quota::Quota;
+use crate::request::read::Reads;
+use crate::request::ticks;
 use crate::runtime::{self, Pace, watch};
-use crate::standing::{self, Unfit};
 use crate::store::{DataDir, LogStore, StateStore, StoreError};
-use crate::{digests, expire, health, level, members, trim};
+use crate::tasks::rejoin::{self, Unfit};
+use crate::tasks::{divergence, feature_level, health, log_purge, members};
 
 /// How long consensus may have stopped by itself before the node stops too.
 const FAILURE_WATCH_PAUSE: Duration = Duration::from_millis(250);
@@ -129,7 +130,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         quota,
         attachable: Node::attachable_leases(),
         closing: watch::channel(false).0,
-        measures: Measures::default(),
+        counters: Counters::default(),
         changing: tokio::sync::Mutex::new(()),
         pace,
         alarms: Alarms::default(),
@@ -138,7 +139,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         dir,
     });
     background(&node);
-    node.tasks.spawn(standing::settle(Arc::clone(&node), first_term));
+    node.tasks.spawn(rejoin::settle(Arc::clone(&node), first_term));
     Ok(node)
 }
 
@@ -193,12 +194,12 @@ async fn take_stock(
         began_at.last = Some(convert::log_id_to_wire(applied));
     }
     peers.roster().begin(began_at, applied);
-    standing::warn_of_shared_address(peers);
+    rejoin::warn_of_shared_address(peers);
     let term = meta.last_log_id.map_or(0, |applied| applied.leader_id.term);
     if term < first_term && peers.roster().is_trusted() {
         peers.roster().set_trust(Trust::Votes);
     }
-    standing::ask(peers).await.map_err(Unusable::Unfit)
+    rejoin::ask(peers).await.map_err(Unusable::Unfit)
 }
 
 async fn start_raft(
@@ -269,11 +270,11 @@ fn follow_members(raft: &Raft, peers: &Peers, tasks: &runtime::Tasks) {
 
 /// What runs for the node's life beside the calls.
 fn background(node: &Arc<Node>) {
-    let ticks = expire::run(node.raft.clone(), Arc::clone(&node.applied), node.lead.clone());
+    let ticks = ticks::run(node.raft.clone(), Arc::clone(&node.applied), node.lead.clone());
     node.tasks.spawn(ticks);
     let transfers = node.snapshots.transfers.clone();
     let keep = node.config.log_keep_entries;
-    node.tasks.spawn(trim::watch(
+    node.tasks.spawn(log_purge::watch(
         node.raft.clone(),
         node.log.clone(),
         node.store.clone(),
@@ -284,11 +285,11 @@ fn background(node: &Arc<Node>) {
     // These hold the node weakly through their task's owner: the node aborts them.
     node.tasks.spawn(members::complete(Arc::clone(node), node.lead.clone()));
     node.tasks.spawn(health::run(Arc::clone(node)));
-    node.tasks.spawn(standing::remember(Arc::clone(node.peers.roster())));
-    node.tasks.spawn(level::raise(Arc::clone(node)));
+    node.tasks.spawn(rejoin::remember(Arc::clone(node.peers.roster())));
+    node.tasks.spawn(feature_level::raise(Arc::clone(node)));
     let watched = Arc::clone(node);
     node.tasks.spawn(async move {
-        let text = digests::watch(Arc::clone(&watched)).await;
+        let text = divergence::watch(Arc::clone(&watched)).await;
         watched.stop_for(text);
     });
     let watched = Arc::clone(node);

@@ -1,9 +1,25 @@
 //! One node of a Holdfast cluster.
 //!
-//! ARCHITECTURE.md has the layers, and `scripts/check-imports` proves that each imports only those below it.
+//! # Rooms
 //!
-//! sled appears only under `store`, openraft's traits only under `raft`, tonic only under `grpc`,
-//! `serve` and `raft::network`; nothing but `runtime` names the async runtime.
+//! Each room imports only those below it, which `cluster-tests/tests/imports.rs` checks.
+//!
+//! 1. `recovery`, `sim`: work on the directory of a stopped node; whole clusters in one process, driven from a seed
+//! 2. `serve`: starting and stopping a node, and its two ports
+//! 3. `web`: the HTTP interface, the status page and the metrics
+//! 4. `grpc`: the services for clients and for other nodes, and who may call them
+//! 5. `assemble`: builds a node from the rooms below, on any runtime
+//! 6. `tasks`: background tasks, such as membership changes, disk checks and log purges
+//! 7. `request`: the path of a write, a read and a watch
+//! 8. `raft`: consensus, and the connections to other nodes
+//! 9. `security`, `monitoring`: keys, tokens and the audit log; alarms, events and findings
+//! 10. `store`: the data directory, the log and the state on disk
+//! 11. `runtime`, `config`: tasks, timers and clocks; the settings of a node
+//!
+//! Only `store` uses sled, and only `raft` implements openraft's traits. Only `grpc`, `web`, `serve` and
+//! `raft::network` use tonic, and only `runtime` names the async runtime.
+//!
+//! With the cargo feature `sim`, the room `sim` replaces the runtime, the network and the disk.
 
 #![cfg_attr(
     feature = "sim",
@@ -15,44 +31,15 @@
     )
 )]
 
-mod admission;
-mod alarm;
 mod assemble;
-#[cfg(not(feature = "sim"))]
-mod audit;
-#[cfg(not(feature = "sim"))]
-pub mod backup;
 pub mod config;
 #[cfg(not(feature = "sim"))]
-pub mod diagnosis;
-mod digests;
-#[cfg(not(feature = "sim"))]
-mod disk_watch;
-#[cfg(not(feature = "sim"))]
-mod events;
-mod expire;
-mod forward;
-#[cfg(not(feature = "sim"))]
 mod grpc;
-mod health;
-mod leadership;
-mod level;
-mod lives;
-mod measures;
-mod members;
-#[cfg(not(feature = "sim"))]
-mod metrics;
-mod node;
-mod pins;
-pub mod plugin;
-pub mod process;
-mod propose;
-mod quota;
+mod monitoring;
 mod raft;
-mod read;
-mod readiness;
 #[cfg(not(feature = "sim"))]
-pub mod rescue;
+pub mod recovery;
+mod request;
 mod runtime;
 #[cfg(not(feature = "sim"))]
 mod security;
@@ -60,22 +47,36 @@ mod security;
 mod serve;
 #[cfg(feature = "sim")]
 pub mod sim;
-mod standing;
 #[cfg(not(feature = "sim"))]
 pub mod store;
-mod trim;
-mod turns;
-mod watch;
+mod tasks;
 #[cfg(not(feature = "sim"))]
 mod web;
-mod whereabouts;
-pub mod words;
 
+/// The parts of `store` that do no IO, and a simulated disk in place of the rest.
+#[cfg(feature = "sim")]
+mod store {
+    pub(crate) mod boot_count;
+    pub(crate) mod pins;
+
+    pub(crate) use crate::sim::disk::{
+        Building, DataDir, DirError, HeardOf, LogStart, LogStore, Pin, Pins, Row, RowChange,
+        StateStore, StoreError, sync,
+    };
+}
+
+#[cfg(not(feature = "sim"))]
+pub use monitoring::diagnosis;
+pub use monitoring::{plugin, words};
+#[cfg(not(feature = "sim"))]
+#[doc(hidden)]
+pub use recovery as rescue;
+pub use runtime::process;
 #[cfg(not(feature = "sim"))]
 pub use security::certificates::new_authority;
 #[cfg(not(feature = "sim"))]
 pub use serve::{Access, Boxed, Formed, Protection, ServeError, form, own_ip, serve, serve_with};
-#[cfg(feature = "sim")]
-use sim::store;
+#[cfg(not(feature = "sim"))]
+pub use store::backup;
 #[cfg(not(feature = "sim"))]
 pub use web::guard;

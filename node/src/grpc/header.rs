@@ -8,8 +8,8 @@ use holdfast_machine::State;
 use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
 
-use crate::leadership::Leader;
-use crate::node::Node;
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
 /// How long a call may take that names no deadline.

@@ -3,36 +3,12 @@
 //! Each connector has one file. The API and the log are separate formats; they meet here only.
 
 pub(crate) mod access;
-mod attach;
-mod backups;
-mod changesources;
-mod cluster;
-pub(crate) mod door;
-mod download;
-mod export;
-mod feed;
 pub(crate) mod header;
-mod health;
-pub(crate) mod join;
-mod locks;
-mod masters;
-pub(crate) mod mend;
-mod objects;
-pub(crate) mod own_cluster;
 pub(crate) mod peer;
-mod pipeline;
-mod reflection;
 mod screen;
-mod seeds;
-mod state;
+pub(crate) mod services;
 mod status;
-mod stm;
-mod succession;
-mod trust;
 mod unary;
-mod upload;
-pub(crate) mod waiting;
-mod watch;
 
 use std::sync::Arc;
 
@@ -45,10 +21,12 @@ use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, service::Routes};
 
-use crate::node::Node;
+use crate::request::node::Node;
 use access::guard::Guarded;
+use access::own_cluster;
 pub(crate) use header::set_timeout;
-pub(crate) use watch::OUT_OF_TOUCH_MAX;
+pub(crate) use services::watch::OUT_OF_TOUCH_MAX;
+use services::{health, reflection, watch};
 
 /// The namespace of a call that names none.
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";

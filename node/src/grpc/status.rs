@@ -12,11 +12,11 @@ use holdfast_machine::{Reach, Refusal, RefusalKind};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::members;
-use crate::node::Node;
-use crate::propose::{NotProposed, WriteFailed};
-use crate::quota::NoRoom;
-use crate::read::ReadFailed;
+use crate::request::node::Node;
+use crate::request::propose::{NotProposed, WriteFailed};
+use crate::request::quota::NoRoom;
+use crate::request::read::ReadFailed;
+use crate::tasks::members;
 
 const DOMAIN: &str = "holdfast";
 
@@ -353,7 +353,7 @@ impl Node {
 
     fn status(&self, failure: Failure, revision: u64) -> Status {
         if !matches!(failure.applied, Applied::Unknown) {
-            self.measures.refused(failure.reason);
+            self.counters.refused(failure.reason);
         }
         let header = self.header(revision);
         let (applied, reach) = match failure.applied {

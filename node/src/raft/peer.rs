@@ -2,8 +2,8 @@
 
 use std::sync::atomic::AtomicU64;
 
-use super::transfers::Transfers;
-use crate::lives::Fork;
+use super::replication::transfers::Transfers;
+use crate::store::boot_count::Fork;
 
 /// Who this process is, as it tells its peers.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use holdfast_machine::Response;
 use serde::{Deserialize, Serialize};
 
-use super::image::Image;
+use super::storage::image::Image;
 
 openraft::declare_raft_types!(
     /// How Holdfast instantiates openraft.
@@ -85,7 +85,7 @@ impl From<StoredMember> for Member {
     }
 }
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, super::machine::StateMachine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, super::storage::machine::StateMachine>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;

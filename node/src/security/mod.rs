@@ -7,6 +7,7 @@
 //! - A secured node never speaks plain text again.
 //! - TLS sessions are not resumed, so each connection proves its key.
 
+pub(crate) mod audit;
 pub(crate) mod certificates;
 pub(crate) mod tokens;
 mod verifier;

@@ -53,7 +53,7 @@ pub(super) fn clients(listener: TcpListener, handshakes: Handshakes) -> Incoming
     let help = "raise the limit of open files (LimitNOFILE= in the unit, or ulimit -n)";
     incoming(
         listener,
-        Gate::new("client", clients_max(descriptors()), help),
+        Limit::new("client", clients_max(descriptors()), help),
         handshakes,
         Port::Client,
     )
@@ -64,7 +64,7 @@ pub(super) fn peers(listener: TcpListener, handshakes: Handshakes) -> Incoming {
     let help = "find out who else connects to the peer port";
     incoming(
         listener,
-        Gate::new("peer", PEERS_MAX.min(descriptors() / 4), help),
+        Limit::new("peer", PEERS_MAX.min(descriptors() / 4), help),
         handshakes,
         Port::Peer,
     )
@@ -82,10 +82,10 @@ fn clients_max(descriptors: usize) -> usize {
     descriptors.saturating_sub(RESERVED).max(descriptors / 2)
 }
 
-fn incoming(listener: TcpListener, gate: Gate, handshakes: Handshakes, port: Port) -> Incoming {
-    let accepted = stream::unfold((listener, gate), |(listener, mut gate)| async move {
-        let connection = gate.next(&listener).await;
-        Some((connection, (listener, gate)))
+fn incoming(listener: TcpListener, limit: Limit, handshakes: Handshakes, port: Port) -> Incoming {
+    let accepted = stream::unfold((listener, limit), |(listener, mut limit)| async move {
+        let connection = limit.next(&listener).await;
+        Some((connection, (listener, limit)))
     });
     let opening = accepted
         .map(move |(stream, place)| Connection::open(stream, place, handshakes.clone(), port));
@@ -94,7 +94,7 @@ fn incoming(listener: TcpListener, gate: Gate, handshakes: Handshakes, port: Por
 }
 
 /// Lets connections in up to a limit.
-struct Gate {
+struct Limit {
     /// Who connects here.
     who: &'static str,
     max: usize,
@@ -105,9 +105,9 @@ struct Gate {
     logged: Option<Instant>,
 }
 
-impl Gate {
-    fn new(who: &'static str, max: usize, help: &'static str) -> Gate {
-        Gate { who, max, help, free: Arc::new(Semaphore::new(max)), logged: None }
+impl Limit {
+    fn new(who: &'static str, max: usize, help: &'static str) -> Limit {
+        Limit { who, max, help, free: Arc::new(Semaphore::new(max)), logged: None }
     }
 
     async fn next(&mut self, listener: &TcpListener) -> (TcpStream, OwnedSemaphorePermit) {

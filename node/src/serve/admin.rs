@@ -19,9 +19,10 @@ use super::protection::OnFormed;
 use super::ready::Ready;
 use super::trust::{Failure, save, take_over};
 use crate::grpc::Calls;
-use crate::node::Node;
+use crate::request::node::Node;
+use crate::runtime;
+use crate::security::audit;
 use crate::security::certificates::new_authority;
-use crate::{audit, runtime};
 
 const FILE: &str = "admin.credential";
 /// How long one attempt waits for a leader.

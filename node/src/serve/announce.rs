@@ -7,9 +7,10 @@ use holdfast_proto::v1;
 use super::identity::Established;
 use super::join::{Asked, Asking};
 use super::{Endpoints, ServeError};
-use crate::node::Node;
-use crate::standing::Unfit;
-use crate::{runtime, whereabouts};
+use crate::request::node::Node;
+use crate::runtime;
+use crate::tasks::announce;
+use crate::tasks::rejoin::Unfit;
 
 /// How long a node that has only joined waits for its first entries before it says so.
 const UNCALLED_MAX: Duration = Duration::from_secs(5);
@@ -20,7 +21,7 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
         Asking { dialer: node.peers.dialer(), ticket: None, roster: Some(node.peers.roster()) };
     let mut warn_at = Some(runtime::now() + UNCALLED_MAX);
     loop {
-        let news = match whereabouts::news(node, &endpoints.client, &endpoints.peer).await {
+        let news = match announce::news(node, &endpoints.client, &endpoints.peer).await {
             Ok(news) => news,
             Err(unfit) => return refused(node, unfit),
         };

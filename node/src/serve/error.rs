@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use crate::assemble::Unusable;
 use crate::config::Invalid;
-use crate::node::Node;
-use crate::standing::Unfit;
+use crate::request::node::Node;
 use crate::store::{DataDir, DirError, StoreError};
+use crate::tasks::rejoin::Unfit;
 
 /// How a directory notes, as its reason never to start again, the cluster that was recovered from it.
 pub(crate) const RECOVERED_AS: &str = "recovered as cluster ";
@@ -62,7 +62,7 @@ impl ServeError {
         &self.help
     }
 
-    /// Whether the node goes on once it is started again, which [`restart`](crate::process::restart) does.
+    /// Whether the node goes on once it is started again, which [`restart`](crate::runtime::process::restart) does.
     pub fn asks_restart(&self) -> bool {
         self.asks_restart
     }

@@ -16,19 +16,20 @@ use holdfast_machine::{LogPosition, State, Succession, objects};
 use uuid::Uuid;
 
 use super::ServeError;
-use crate::backup::damaged;
-use crate::lives::Fork;
-use crate::node::Node;
 use crate::raft::codec;
-use crate::raft::machine::snapshot_meta;
-use crate::raft::replay::Replayed;
+use crate::raft::storage::machine::snapshot_meta;
+use crate::raft::storage::replay::Replayed;
 use crate::raft::types::{LogId, Membership, Vote};
+use crate::request::node::Node;
+use crate::runtime;
+use crate::store::backup::damaged;
+use crate::store::boot_count::Fork;
 use crate::store::{DataDir, Identity, LogStart, LogStore, Row, StateStore, durable};
-use crate::{runtime, standing};
+use crate::tasks::rejoin;
 
 /// Runs until this node has to start again for a fork.
 pub(super) async fn run(node: &Node) -> ServeError {
-    let (fork, dir) = (standing::fork::decided(node).await, node.dir.clone());
+    let (fork, dir) = (rejoin::fork::decided(node).await, node.dir.clone());
     tracing::warn!(
         "no quorum of unmoved voters vouches for the moved directories: this node starts again, and \
          continues as cluster {} with the data of n{}; leases and sessions end",

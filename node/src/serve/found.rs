@@ -14,7 +14,7 @@ use holdfast_machine::State;
 
 use super::ServeError;
 use crate::raft::codec;
-use crate::raft::machine::snapshot_meta;
+use crate::raft::storage::machine::snapshot_meta;
 use crate::raft::types::{Member, Membership, Vote};
 use crate::store::{Building, DataDir, Identity, LogStore, Place, StateStore, durable};
 

@@ -11,10 +11,10 @@ use holdfast_proto::tls::Transport;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use crate::audit;
 use crate::grpc::access::link::{Link, Links, Proof};
-use crate::grpc::door::Door;
+use crate::grpc::peer::gate::Gate;
 use crate::runtime::watch;
+use crate::security::audit;
 use crate::security::certificates;
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request begins with it.
@@ -31,7 +31,7 @@ pub(super) enum Port {
 /// Opens the connections of both ports.
 #[derive(Clone)]
 pub(super) struct Handshakes {
-    pub(super) door: Door,
+    pub(super) gate: Gate,
     pub(super) links: Links,
     /// Whether the client port has services: those of the node, or those of an empty one with a seed.
     pub(super) is_serving: watch::Receiver<bool>,
@@ -45,9 +45,9 @@ impl Handshakes {
         stream: TcpStream,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
         let (remote, security, mut first) =
-            (stream.peer_addr().ok()?, self.door.security(), [0; 2]);
+            (stream.peer_addr().ok()?, self.gate.security(), [0; 2]);
         if port == Port::Peer {
-            self.door.knock();
+            self.gate.knock();
         }
         stream.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
         if port == Port::Client && !HTTP_1.iter().any(|method| first.starts_with(method)) {
@@ -72,7 +72,7 @@ impl Handshakes {
         remote: SocketAddr,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
         let accepted =
-            TlsAcceptor::from(Arc::new(self.door.security().server())).accept(stream).await;
+            TlsAcceptor::from(Arc::new(self.gate.security().server())).accept(stream).await;
         let stream = accepted.inspect_err(|error| log(remote, error)).ok()?;
         let key = stream.get_ref().1.peer_certificates().and_then(certificates::fingerprint);
         Some((Box::new(stream), self.links.open(remote, key.map_or(Proof::Anonymous, Proof::Key))))

@@ -16,12 +16,12 @@ use axum::routing::get;
 use tonic::service::Routes;
 
 use crate::grpc::header::is_grpc;
-use crate::grpc::waiting::Waiting;
-use crate::metrics::Metrics;
-use crate::node::Node;
+use crate::grpc::services::waiting::Waiting;
+use crate::request::node::Node;
 use crate::security::Security;
 use crate::store::DataDir;
 use crate::web::guard::Guard;
+use crate::web::metrics::Metrics;
 use crate::{grpc, web};
 
 const TEXT: &str = "text/plain; charset=utf-8";

@@ -15,14 +15,14 @@ use super::{
     Access, Endpoints, Protection, Ready, ServeError, fork, others, protection, reach, seed,
 };
 use crate::config::{Config, Start};
-use crate::grpc::door::{Door, LISTEN};
-use crate::grpc::waiting::{Seed, Waiting};
-use crate::lives::Fork;
+use crate::grpc::peer::gate::{Gate, LISTEN};
+use crate::grpc::services::waiting::{Seed, Waiting};
 use crate::raft::network::Dialer;
 use crate::raft::peer::Own;
 use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::Security;
+use crate::store::boot_count::Fork;
 use crate::store::{DataDir, Identity, Place};
 
 /// Pause between tries to reach a cluster that does not answer.
@@ -49,7 +49,7 @@ pub(super) struct Entry<'a> {
     pub(super) access: &'a Access,
     pub(super) dir: &'a DataDir,
     pub(super) endpoints: &'a Endpoints,
-    pub(super) door: &'a Door,
+    pub(super) gate: &'a Gate,
     pub(super) ready: &'a Ready,
     /// Set for an empty node with a seed.
     pub(super) waiting: Option<&'a Arc<Waiting>>,
@@ -58,7 +58,7 @@ pub(super) struct Entry<'a> {
 impl Entry<'_> {
     /// Finds out who this node is, and writes it down before anybody hears of it.
     pub(super) async fn establish(&self, seed: Option<Seed>) -> Result<Established, ServeError> {
-        let Entry { config, dir, endpoints, door, .. } = *self;
+        let Entry { config, dir, endpoints, gate, .. } = *self;
         let nonce = random();
         let identity = match dir.identity() {
             Some(identity) => {
@@ -75,12 +75,12 @@ impl Entry<'_> {
                 new_identity(config)
             }
         };
-        door.introduce(identity.incarnation, nonce);
+        gate.introduce(identity.incarnation, nonce);
         let identity = self.enter(identity).await?;
         let (starts, forking) = (dir.begin_life()?, dir.clone());
         let identity = runtime::blocking(move || fork::complete(&forking, identity)).await?;
         let is_moved = check_place(dir, config.moved)?;
-        let security = door.security();
+        let security = gate.security();
         let cluster_id = identity.cluster_id.expect("every way here has set it");
         let own = Own {
             cluster_id: uuid::Uuid::from_bytes(cluster_id).to_string(),
@@ -116,8 +116,8 @@ impl Entry<'_> {
     /// Forms or joins a cluster, unless the directory has one. TRUST is written before IDENTITY, because a
     /// directory with only the latter counts as one of an older release.
     async fn enter(&self, identity: Identity) -> Result<Identity, ServeError> {
-        let Entry { config, dir, endpoints, door, .. } = *self;
-        let security = door.security();
+        let Entry { config, dir, endpoints, gate, .. } = *self;
+        let security = gate.security();
         let identity = match (identity.cluster_id, &config.start) {
             (Some(own), Start::Join(members)) => {
                 self.check_cluster(own, members).await?;
@@ -125,7 +125,7 @@ impl Entry<'_> {
             }
             (Some(_), Start::Existing | Start::Form) => identity,
             (None, Start::Existing) => return Err(no_cluster_here(config)),
-            (None, Start::Form) => found(identity, config, door).await?,
+            (None, Start::Form) => found(identity, config, gate).await?,
             (None, Start::Join(members)) => {
                 reach::check(config, members, endpoints).await?;
                 security.save(dir)?;
@@ -189,7 +189,7 @@ impl Entry<'_> {
         // The first start writes TRUST before it begins the cluster.
         if self.dir.founds() && self.dir.trust()?.is_none() {
             others::check_none(&plain, &own, &members).await
-        } else if self.door.security().is_secured() {
+        } else if self.gate.security().is_secured() {
             // Keys keep secured clusters apart, and the word of a stranger must not stop a member.
             Ok(())
         } else {
@@ -226,14 +226,14 @@ fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
 }
 
 /// A new cluster, unless others take this node for a member of theirs: then its disk is not there.
-async fn found(identity: Identity, config: &Config, door: &Door) -> Result<Identity, ServeError> {
+async fn found(identity: Identity, config: &Config, gate: &Gate) -> Result<Identity, ServeError> {
     tracing::warn!(
         "--form creates a new cluster whenever the data directory is empty: remove it from now on, \
          especially from unit files"
     );
-    let mut caller = runtime::until(runtime::now() + LISTEN, door.mistaken()).await;
-    if caller.is_none() && door.was_knocked() {
-        caller = runtime::until(runtime::now() + GREETING_MAX, door.mistaken()).await;
+    let mut caller = runtime::until(runtime::now() + LISTEN, gate.mistaken()).await;
+    if caller.is_none() && gate.was_knocked() {
+        caller = runtime::until(runtime::now() + GREETING_MAX, gate.mistaken()).await;
     }
     if let Some(caller) = caller {
         let dir = config.data_dir.display();

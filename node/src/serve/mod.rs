@@ -45,15 +45,16 @@ use servers::Servers;
 
 use crate::assemble::{Parts, assemble};
 use crate::config::Config;
-use crate::grpc::door::Door;
-use crate::health::timeline::Timeline;
-use crate::leadership::Leader;
-use crate::node::Node;
+use crate::grpc::peer::gate::Gate;
 use crate::raft::network::{Dialer, Peers};
 use crate::raft::roster::{Roster, Trust};
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
+use crate::runtime;
 use crate::runtime::watch;
 use crate::store::{DataDir, sync};
-use crate::{disk_watch, runtime};
+use crate::tasks::disk_watch;
+use crate::tasks::health::timeline::Timeline;
 
 /// How long a new cluster of one node may take before clients are served all the same.
 const FORM_MAX: Duration = Duration::from_secs(2);
@@ -98,16 +99,16 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let sockets = Sockets::bind(&config).await?;
     let endpoints = sockets.endpoints(&config)?;
     // From here on whoever calls learns who this is; what it asks for has to wait for the node.
-    let door = Door::new(security);
-    let waiting = seed::waiting(seed.as_ref(), &config, &dir, &door)?;
+    let gate = Gate::new(security);
+    let waiting = seed::waiting(seed.as_ref(), &config, &dir, &gate)?;
     let mut servers =
-        Servers::start(&door, &dir, &config, waiting.as_ref(), sockets.client, sockets.peer);
+        Servers::start(&gate, &dir, &config, waiting.as_ref(), sockets.client, sockets.peer);
     let entry = Entry {
         config: &config,
         access: &access,
         dir: &dir,
         endpoints: &endpoints,
-        door: &door,
+        gate: &gate,
         ready: &ready,
         waiting: waiting.as_ref(),
     };
@@ -128,7 +129,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         tracing::warn!("syncs are switched off: a power cut loses acknowledged writes");
     }
     let running = tokio::select! {
-        running = Running::start(config, dir, &identity, &door, stop_reason) => running?,
+        running = Running::start(config, dir, &identity, &gate, stop_reason) => running?,
         () = &mut stop => return Ok(()),
     };
     let (node, Endpoints { client, peer }) = (&running.node, &endpoints);
@@ -224,17 +225,17 @@ impl Running {
         config: Config,
         dir: DataDir,
         identity: &identity::Established,
-        door: &Door,
+        gate: &Gate,
         stop_reason: watch::Sender<Option<String>>,
     ) -> Result<Running, ServeError> {
         let roster = Roster::new(identity.own.clone(), dir.clone());
         if identity.is_moved {
             roster.set_trust(Trust::None);
         }
-        roster.vouch(door.security().trust(|trust| trust.members.clone()));
-        let security = Arc::clone(door.security());
+        roster.vouch(gate.security().trust(|trust| trust.members.clone()));
+        let security = Arc::clone(gate.security());
         let peers = Peers::new(roster, Dialer { security, source: config.peer_source_addr });
-        door.belongs(peers.clone());
+        gate.belongs(peers.clone());
         let (forms, first_term) = (identity.forms.clone(), dir.first_term());
         let parts = Parts { config, dir: dir.clone(), peers, forms, first_term, stop_reason };
         let node =
@@ -249,13 +250,13 @@ impl Running {
         trust::begin(&node, &members)?;
         reach::check_member(&node.config, identity, members).await?;
         let timeline = Timeline::start(&node).await;
-        door.open(&node);
+        gate.open(&node);
         // Somebody may have said so while it was starting.
         if let Some(lost) = dir.forgot() {
             node.has_forgotten(lost);
         }
         node.tasks.spawn(disk_watch::watch(Arc::clone(&node)));
-        crate::grpc::mend::start(&node);
+        crate::grpc::peer::mend::start(&node);
         Ok(Running { node, timeline })
     }
 

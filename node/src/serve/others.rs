@@ -9,9 +9,9 @@ use tonic_types::StatusExt as _;
 
 use super::ServeError;
 use super::error::MOUNTED;
-use crate::lives::Fork;
 use crate::raft::network::{Dialer, Expected};
 use crate::runtime;
+use crate::store::boot_count::Fork;
 
 /// How long a connected node may take to name its cluster: three times the longest round trip. Nodes that start
 /// together wait this long for each other.

@@ -18,8 +18,8 @@ use super::identity::Entry;
 use super::join::{Asked, Asking, Ticket};
 use super::{ServeError, found};
 use crate::config::{Config, Start, host_and_port};
-use crate::grpc::door::Door;
-use crate::grpc::waiting::{Seed, Waiting};
+use crate::grpc::peer::gate::Gate;
+use crate::grpc::services::waiting::{Seed, Waiting};
 use crate::raft::network::Dialer;
 use crate::raft::types::Member;
 use crate::runtime;
@@ -57,11 +57,11 @@ pub(super) fn waiting(
     seed: Option<&Seed>,
     config: &Config,
     dir: &DataDir,
-    door: &Door,
+    gate: &Gate,
 ) -> Result<Option<Arc<Waiting>>, ServeError> {
     let Some(seed) = seed.filter(|_| is_empty(dir)) else { return Ok(None) };
-    door.security().certify(0, config, seed.authority.clone()).map_err(bad_seed)?;
-    Ok(Some(Waiting::new(seed.clone(), dir.clone(), door.clone())))
+    gate.security().certify(0, config, seed.authority.clone()).map_err(bad_seed)?;
+    Ok(Some(Waiting::new(seed.clone(), dir.clone(), gate.clone())))
 }
 
 /// Waits until a cluster takes this node in, or an init makes it the founder.

@@ -18,9 +18,9 @@ use super::http;
 use crate::config::Config;
 use crate::grpc;
 use crate::grpc::access::link::{CALLS_MAX, Links};
-use crate::grpc::door::Door;
-use crate::grpc::waiting::Waiting;
-use crate::node::Node;
+use crate::grpc::peer::gate::Gate;
+use crate::grpc::services::waiting::Waiting;
+use crate::request::node::Node;
 use crate::runtime::{self, watch};
 use crate::store::DataDir;
 use crate::web::guard::Guard;
@@ -52,7 +52,7 @@ pub(super) struct Servers {
 impl Servers {
     /// Serves probes, and peers with whatever is behind the door.
     pub(super) fn start(
-        door: &Door,
+        gate: &Gate,
         dir: &DataDir,
         config: &Config,
         waiting: Option<&Arc<Waiting>>,
@@ -60,7 +60,7 @@ impl Servers {
         peer: TcpListener,
     ) -> Servers {
         let (links, (serves, is_serving)) = (Links::default(), watch::channel(waiting.is_some()));
-        let handshakes = Handshakes { door: door.clone(), links: links.clone(), is_serving };
+        let handshakes = Handshakes { gate: gate.clone(), links: links.clone(), is_serving };
         let peers = server()
             .initial_stream_window_size(PEER_WINDOW_BYTES)
             .initial_connection_window_size(PEER_WINDOW_BYTES);
@@ -68,14 +68,14 @@ impl Servers {
         // what the last reads of its clients wait for.
         let peer = runtime::spawn(serve(
             peers,
-            grpc::peer::peer_routes(door),
+            grpc::peer::service::peer_routes(gate),
             accept::peers(peer, handshakes.clone()),
             Box::pin(std::future::pending()),
         ));
         let ((routes, started), (stop, mut stopping)) = (oneshot::channel(), watch::channel(false));
         let (mut incoming, probes) = (
             accept::clients(client, handshakes),
-            http::probe_routes(dir, waiting, Guard::new(config, door.security())),
+            http::probe_routes(dir, waiting, Guard::new(config, gate.security())),
         );
         let client = runtime::spawn(async move {
             let Some(routes) = answer_probes(probes, &mut incoming, started).await else { return };

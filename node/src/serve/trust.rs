@@ -9,10 +9,11 @@ use holdfast_machine::trust;
 use super::ServeError;
 use super::protection::wrong_key;
 use crate::grpc::access::link::Links;
-use crate::node::Node;
 use crate::raft::types::Member;
+use crate::request::node::Node;
+use crate::runtime;
+use crate::security::audit;
 use crate::store::Network;
-use crate::{audit, runtime};
 
 /// How often the state is checked, and so how long a removed caller's streams can go on.
 const CHECK_EVERY: Duration = Duration::from_millis(100);

@@ -8,15 +8,15 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::addresses::{client_endpoint, peer_endpoint};
+use super::connection::{Failure, carry};
 use super::machines::Away;
-use super::way::{Failure, carry};
-use crate::leadership::Leader;
-use crate::members::{Joiner, Refused};
-use crate::node::Node;
 use crate::raft::types::Member;
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
 use crate::runtime::{self, Host};
-use crate::standing::Unfit;
-use crate::whereabouts;
+use crate::tasks::announce;
+use crate::tasks::members::{Joiner, Refused};
+use crate::tasks::rejoin::Unfit;
 
 /// How long one endpoint may take to answer, as in `serve::identity`.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
     let (client, peer) = (client_endpoint(address), peer_endpoint(address));
     loop {
-        let news = match whereabouts::news(node, &client, &peer).await {
+        let news = match announce::news(node, &client, &peer).await {
             Ok(news) => news,
             Err(Unfit::Removed | Unfit::Replaced(_)) => return Away::Removed,
             Err(Unfit::Copy(endpoint)) => return Away::Copy(endpoint),
@@ -96,8 +96,8 @@ async fn ask(
 ) -> Result<Result<u64, Refused>, Failure> {
     let host = Host::current().expect("a node asks");
     let world = host.world();
-    let asked = carry(&world, host.node(), endpoint, None, "join", async move |door| {
-        let node = door.node().ok_or_else(|| Failure::Lost("this node is starting".to_owned()))?;
+    let asked = carry(&world, host.node(), endpoint, None, "join", async move |gate| {
+        let node = gate.node().ok_or_else(|| Failure::Lost("this node is starting".to_owned()))?;
         Ok(take_in(Arc::clone(node), joiner, is_forwarded).await)
     });
     let no_answer = || Err(Failure::Lost("no answer in time".to_owned()));

@@ -10,12 +10,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::World;
 use super::machines::Process;
-use crate::members::Refused;
-use crate::node::Node;
-use crate::propose::WriteFailed;
-use crate::raft::watchers::{Filter, Kind};
+use crate::raft::history::watchers::{Filter, Kind};
+use crate::request::node::Node;
+use crate::request::propose::WriteFailed;
+use crate::request::watch::{Step, Watch};
 use crate::runtime;
-use crate::watch::{Step, Watch};
+use crate::tasks::members::Refused;
 
 /// Clients on the network.
 const CLIENTS: u64 = 0;

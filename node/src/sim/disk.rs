@@ -22,10 +22,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Notify;
 
-pub(crate) use crate::lives::HeardOf;
-use crate::lives::{Heard, OwnLife};
-pub(crate) use crate::pins::{Pin, Pins};
 use crate::runtime;
+pub(crate) use crate::store::boot_count::HeardOf;
+use crate::store::boot_count::{BootRecord, Heard};
+pub(crate) use crate::store::pins::{Pin, Pins};
 
 /// A checkpoint of the rows is made this long after the one before, as in the real store.
 const CHECKPOINT_EVERY: Duration = Duration::from_millis(500);
@@ -84,7 +84,7 @@ struct Platter {
     /// Whether another disk has been where this one is, so that it may lack what that one had.
     may_lack: bool,
     /// Both durable at once: the real store returns only then.
-    life: OwnLife,
+    life: BootRecord,
     heard: Heard,
 }
 
@@ -103,7 +103,7 @@ impl DataDir {
             stalled_until: Duration::ZERO,
             incarnation,
             may_lack: false,
-            life: OwnLife::default(),
+            life: BootRecord::default(),
             heard: Heard::default(),
         })))
     }
@@ -130,7 +130,7 @@ impl DataDir {
             stalled_until: Duration::ZERO,
             incarnation: platter.incarnation,
             may_lack: true,
-            life: OwnLife { is_copy: true, ..platter.life.clone() },
+            life: BootRecord { is_copy: true, ..platter.life.clone() },
             heard: platter.heard.clone(),
         };
         drop(platter);

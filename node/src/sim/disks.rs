@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::disk::{DataDir, Kept};
 use super::{World, lock};
-use crate::raft::machine::{applied_index, snapshot_meta};
+use crate::raft::storage::machine::{applied_index, snapshot_meta};
 
 /// A disk that is in no machine.
 pub struct Disk(DataDir);

@@ -7,17 +7,17 @@ use tokio::sync::oneshot;
 
 use super::addresses::{client_endpoint, peer_endpoint};
 use super::disk::DataDir;
-use super::door::Door;
+use super::gate::Gate;
 use super::{World, announce, lock};
 use crate::assemble::{Parts, Unusable, assemble};
 use crate::config::Config;
-use crate::node::Node;
 use crate::raft::network::Peers;
 use crate::raft::peer::Own;
 use crate::raft::roster::{Roster, Trust};
 use crate::raft::types::Member;
+use crate::request::node::Node;
 use crate::runtime::{self, Host, watch};
-use crate::standing::Unfit;
+use crate::tasks::rejoin::Unfit;
 
 /// The id of the only cluster there is.
 const CLUSTER: &str = "simulated";
@@ -34,7 +34,7 @@ pub(super) struct Machine {
     /// Alive from the start on.
     host: Option<Arc<Host>>,
     /// There once it says who it is.
-    door: Option<Door>,
+    gate: Option<Gate>,
     starts: u64,
     /// Whether the others were asked to go on without its node.
     is_unwanted: bool,
@@ -82,7 +82,7 @@ impl World {
             address,
             others: Vec::new(),
             host: None,
-            door: None,
+            gate: None,
             starts: 0,
             is_unwanted: false,
             away: None,
@@ -187,15 +187,15 @@ impl World {
 
     /// Ends a machine's process at once. What it had not synced is lost, or not.
     pub fn crash(&self, id: u64) {
-        let (host, door, disk) = {
+        let (host, gate, disk) = {
             let mut machines = lock(&self.machines);
             let Some(machine) = machines.get_mut(&id) else { return };
-            (machine.host.take(), machine.door.take(), machine.disk.clone())
+            (machine.host.take(), machine.gate.take(), machine.disk.clone())
         };
         let Some(host) = host else { return };
         self.note(format_args!("n{id} crashes"));
         host.kill();
-        drop(door);
+        drop(gate);
         disk.crash();
     }
 
@@ -267,19 +267,19 @@ impl World {
     }
 
     /// The process on a machine, once it says who it is.
-    pub(super) fn door(&self, id: u64) -> Option<Door> {
-        lock(&self.machines).get(&id)?.door.clone()
+    pub(super) fn gate(&self, id: u64) -> Option<Gate> {
+        lock(&self.machines).get(&id)?.gate.clone()
     }
 
     /// The process that runs on a machine, once it takes calls.
     pub(super) fn process(&self, id: u64) -> Option<Process> {
-        let door = self.door(id)?;
-        Some(Process { host: Arc::clone(door.host()), node: Arc::clone(door.node()?) })
+        let gate = self.gate(id)?;
+        Some(Process { host: Arc::clone(gate.host()), node: Arc::clone(gate.node()?) })
     }
 
-    fn set_door(&self, id: u64, door: &Door) {
+    fn set_gate(&self, id: u64, gate: &Gate) {
         if let Some(machine) = lock(&self.machines).get_mut(&id) {
-            machine.door = Some(door.clone());
+            machine.gate = Some(gate.clone());
         }
     }
 }
@@ -331,8 +331,8 @@ impl Life {
         if dir.is_copy() && !plant::is(Plant::ForgetfulGoesOn) {
             peers.roster().set_trust(Trust::None);
         }
-        let door = Door::new(host, peers.clone());
-        world.set_door(id, &door);
+        let gate = Gate::new(host, peers.clone());
+        world.set_gate(id, &gate);
         let (stop_reason, mut stop) = watch::channel(None);
         let parts = Parts { config, dir: dir.clone(), peers, forms, first_term: 0, stop_reason };
         let node = match assemble(parts).await {
@@ -346,7 +346,7 @@ impl Life {
             }
             Err(unusable) => return End::Fault(format!("it cannot start: {unusable:?}")),
         };
-        door.open(&node);
+        gate.open(&node);
         if let Some(lost) = dir.forgot() {
             node.has_forgotten(lost);
         }

@@ -16,9 +16,9 @@ use openraft::async_runtime::WatchReceiver as _;
 use super::addresses::{Addresses, Listener};
 use super::links::{Broken, Links};
 use super::machines::Machine;
-use crate::leadership::Leader;
-use crate::members::is_changing;
+use crate::request::leadership::Leader;
 use crate::runtime;
+use crate::tasks::members::is_changing;
 
 /// Everything there is.
 pub struct World {

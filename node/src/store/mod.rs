@@ -32,36 +32,18 @@
 //! Left out: what the bytes mean, snapshots on the wire, free-space policy (only
 //! [`DataDir::free_bytes`] is here).
 
-mod accepted;
-mod ballast;
-mod bodies;
-mod building;
-mod damage;
-mod db;
-mod dir_error;
-mod events;
+pub mod backup;
+pub(crate) mod boot_count;
+mod dir;
 mod fault;
-mod files;
-mod generation;
-mod header;
-mod identity;
 mod legacy;
-mod life;
 mod log;
-mod measures;
-#[cfg(test)]
-mod model;
-mod place;
-mod private;
+pub(crate) mod pins;
 mod queue;
-mod record;
-mod rewrite;
-mod rows;
 mod state;
 pub mod sync;
-mod table;
-mod trust;
-mod writer;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -69,23 +51,24 @@ use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 
 use holdfast_machine::grouped;
 
-pub use bodies::{BodyChange, Hash};
-pub use building::Building;
-pub use damage::is_panic_expected;
-pub use dir_error::DirError;
+pub use dir::data_dir::DataDir;
+pub use dir::error::DirError;
+pub use dir::identity::Identity;
+pub use dir::place::Place;
+pub(crate) use dir::private::is_of_node;
+pub(crate) use dir::trust::{Network, TrustFile};
 pub use fault::{Fault, OnFault};
-pub use header::DataDir;
-pub use identity::Identity;
+pub use log::counters::GroupCommits;
 pub use log::{LogStart, LogStore};
-pub use measures::GroupCommits;
-pub use place::Place;
-pub(crate) use private::is_of_node;
-pub use rewrite::{Contents, EachRow};
+pub use state::bodies::{BodyChange, Hash};
+pub use state::building::Building;
+pub use state::damage::is_panic_expected;
+pub use state::rewrite::{Contents, EachRow};
 pub use state::{Row, RowChange, StateStore};
-pub(crate) use trust::{Network, TrustFile};
 
-pub use crate::lives::HeardOf;
-pub use crate::pins::{Pin, Pins};
+pub use boot_count::HeardOf;
+pub use pins::{Pin, Pins};
+use state::damage;
 
 /// Called once, from a thread of the store, with the outcome of a durable write.
 ///

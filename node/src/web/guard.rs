@@ -23,7 +23,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 
 use crate::config::{Config, host_and_port};
-use crate::node::Node;
+use crate::request::node::Node;
 use crate::security::Security;
 
 /// Decides whether a web site may be behind a request.

@@ -4,6 +4,7 @@
 //! [`guard`] comes before credentials and routing, and no refusal under `/v1` leaves in another format than JSON.
 
 pub mod guard;
+pub(crate) mod metrics;
 pub(crate) mod page;
 pub(crate) mod v1;
 
@@ -14,7 +15,7 @@ use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-use crate::node::Node;
+use crate::request::node::Node;
 use guard::Guard;
 
 /// Marks a response after which its HTTP/1 connection stays open.

@@ -16,9 +16,10 @@ use super::link::{self, Link, Pass, Proof};
 use crate::grpc::Calls;
 use crate::grpc::header::is_grpc;
 use crate::grpc::status::to_stranger;
-use crate::node::Node;
+use crate::request::node::Node;
+use crate::runtime;
+use crate::security::audit;
 use crate::security::tokens;
-use crate::{audit, runtime};
 
 /// The only call that nodes make here in their own name.
 const JOIN: &str = "/holdfast.v1.Cluster/Join";
@@ -91,7 +92,7 @@ pub(crate) async fn identify(
                 }))
             }
             Err(status) => {
-                calls.0.measures.refused(reason(&status));
+                calls.0.counters.refused(reason(&status));
                 audit::refused(link.remote.ip(), status.message());
                 return refusal(request.headers(), status);
             }

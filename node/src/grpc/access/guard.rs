@@ -11,9 +11,9 @@ use tonic::{Code, Request, Response, Status};
 
 use super::caller::{self, Caller};
 use super::rules::{Needs, Rule, Ruled, quoted};
-use crate::audit;
 use crate::grpc::{Calls, header};
 use crate::runtime::Instant;
+use crate::security::audit;
 
 /// A service whose calls are checked first.
 pub(crate) struct Guarded<S>(pub(crate) S);

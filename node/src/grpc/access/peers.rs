@@ -9,10 +9,10 @@ use holdfast_proto::{peer, succeeds};
 use tonic::Status;
 
 use super::link::{self, Link, Pass, Proof};
-use crate::audit;
-use crate::grpc::door::Door;
+use crate::grpc::peer::gate::Gate;
 use crate::grpc::screen;
 use crate::raft::network::keys;
+use crate::security::audit;
 use crate::store::Network;
 
 /// The only call that a stranger reaches.
@@ -26,21 +26,21 @@ pub(crate) struct Stranger {
 }
 
 /// The check around all calls of the peer port.
-pub(crate) async fn check(State(door): State<Door>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
     let link = link::of(&request);
     let claimed: Option<u64> =
         request.headers().get(keys::NODE).and_then(|id| id.to_str().ok()?.parse().ok());
-    let holder = link.key().and_then(|key| door.peers()?.roster().holder(key));
+    let holder = link.key().and_then(|key| gate.peers()?.roster().holder(key));
     let is_hello = request.uri().path() == HELLO;
     if holder.is_some() && holder == claimed {
         // A member uses TLS only after the cluster has committed to it. This node may need that member's vote
         // before it can learn of the commit.
-        door.security().trust(|trust| trust.network = Network::Secured);
+        gate.security().trust(|trust| trust.network = Network::Secured);
         link.passed(Pass::Member);
-    } else if !door.security().is_secured() {
+    } else if !gate.security().is_secured() {
         link.passed(Pass::Unsecured);
-    } else if door.peers().is_some() || !is_hello {
-        if let (Some(_), Err(starting)) = (link.key(), door.node()) {
+    } else if gate.peers().is_some() || !is_hello {
+        if let (Some(_), Err(starting)) = (link.key(), gate.node()) {
             // It has not read the keys of its members yet.
             return starting.into_http();
         }

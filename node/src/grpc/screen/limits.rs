@@ -12,7 +12,7 @@ use holdfast_machine::{Field, Refusal};
 use tonic::Status;
 
 use super::count::Excess;
-use crate::node::Node;
+use crate::request::node::Node;
 use Refuse::{BadRequest, Namespaces, OutOfBounds, TooManyKeys};
 
 /// Most ids in one load.

@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::line::{Line, Way, cause};
+use super::connection::{Connection, Way, cause};
 use super::snapshot;
-use crate::raft::appends::{Answer, Answers, Append};
 use crate::raft::convert;
+use crate::raft::replication::appends::{Answer, Answers, Append};
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use crate::runtime;
 
@@ -46,7 +46,7 @@ impl Way {
 
     async fn next_answer(
         &self,
-        line: &Line,
+        line: &Connection,
         answers: &mut Streaming<peer::AppendResponse>,
     ) -> Option<Result<Answer, String>> {
         let answer = runtime::select! {

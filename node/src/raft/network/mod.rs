@@ -1,13 +1,13 @@
 //! The peer protocol over gRPC: connections to other nodes, and the calls on them.
 
+mod connection;
 mod consensus;
 mod dial;
-mod line;
 mod peers;
 mod snapshot;
 
+pub(crate) use connection::{Way, keys, number};
 pub(crate) use dial::{Dialer, Expected};
-pub(crate) use line::{Way, keys, number};
 pub(crate) use peers::{ForwardStream, Peers};
 pub(crate) use snapshot::Received;
 

@@ -10,8 +10,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::Dialer;
+use super::connection::{self, Connection, Way};
 use super::dial::STEP_MAX;
-use super::line::{self, Line, Way};
 use crate::raft::peer::{Own, PeerError};
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant};
@@ -67,14 +67,14 @@ impl Peers {
         &self,
         node: u64,
         deadline: Instant,
-        call: impl FnOnce(Line) -> F,
+        call: impl FnOnce(Connection) -> F,
     ) -> Result<T, PeerError>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
         match runtime::until(deadline, self.shared_way(node).call(call)).await {
             Some(Ok(answer)) => Ok(answer),
-            Some(Err(status)) => Err(PeerError::Failed { node, cause: line::cause(&status) }),
+            Some(Err(status)) => Err(PeerError::Failed { node, cause: connection::cause(&status) }),
             None => Err(PeerError::Failed { node, cause: "no answer in time".to_owned() }),
         }
     }
@@ -124,7 +124,7 @@ impl Peers {
         deadline: Instant,
     ) -> Result<Option<bytes::Bytes>, PeerError> {
         let request = peer::BodyRequest { hash: hash.to_vec().into() };
-        let ask = async |line: Line| line.rpc().body(line.request(request)).await;
+        let ask = async |line: Connection| line.rpc().body(line.request(request)).await;
         Ok(self.call(node, deadline, ask).await?.body)
     }
 
@@ -144,7 +144,7 @@ impl Peers {
         node: u64,
     ) -> Result<(peer::ReportResponse, Duration), String> {
         let way = self.shared_way(node);
-        way.line().await.map_err(|status| line::cause(&status))?;
+        way.line().await.map_err(|status| connection::cause(&status))?;
         let sent = runtime::now();
         let called =
             way.call(async |line| line.rpc().report(line.request(peer::ReportRequest {})).await);
@@ -153,7 +153,7 @@ impl Peers {
             Err(status) if status.code() == Code::Unimplemented => {
                 Ok((Default::default(), sent.elapsed()))
             }
-            Err(status) => Err(line::cause(&status)),
+            Err(status) => Err(connection::cause(&status)),
         }
     }
 
@@ -164,7 +164,7 @@ impl Peers {
         events: Vec<peer::Event>,
     ) -> Option<Vec<peer::Event>> {
         let request = peer::EventsRequest { events };
-        let ask = async |line: Line| line.rpc().events(line.request(request)).await;
+        let ask = async |line: Connection| line.rpc().events(line.request(request)).await;
         match self.shared_way(node).call(ask).await {
             Ok(answer) => Some(answer.events),
             Err(status) => (status.code() == Code::Unimplemented).then(Vec::new),
@@ -196,7 +196,7 @@ impl Peers {
         greeting: peer::HelloRequest,
         deadline: Instant,
     ) -> Result<peer::HelloResponse, String> {
-        let hello = line::hello(&self.roster, &self.dialer, endpoint, greeting, STEP_MAX);
+        let hello = connection::hello(&self.roster, &self.dialer, endpoint, greeting, STEP_MAX);
         let answered = runtime::until(deadline, hello).await;
         Ok(answered.ok_or_else(|| format!("{endpoint}: no answer in time"))??.1)
     }

@@ -20,7 +20,7 @@ use holdfast_proto::peer::snapshot_frame::Frame;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::raft::image::{Image, fresh_bytes};
+use crate::raft::storage::image::{Image, fresh_bytes};
 use crate::raft::types::{Snapshot, SnapshotMeta, Vote};
 use crate::raft::{codec, convert};
 use crate::runtime::{self, watch};
@@ -33,7 +33,7 @@ const FRAMES_AHEAD: usize = 4;
 /// For how long a receiver may take no frame: one is 1 MiB, and goes to its disk at most.
 pub(super) const FRAME_MAX: Duration = Duration::from_secs(30);
 /// How long it may take to build the state and make it durable once all frames are there. The log is
-/// kept for it no longer than this ([`Transfers`](crate::raft::transfers::Transfers)).
+/// kept for it no longer than this ([`Transfers`](crate::raft::replication::transfers::Transfers)).
 pub(super) const INSTALL_MAX: Duration = Duration::from_secs(600);
 /// Longest key or value that a frame stream may announce: a corrupt length must not allocate more.
 const PART_BYTES_MAX: usize = 16 << 20;
@@ -266,7 +266,7 @@ impl Received {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::machine::snapshot_meta;
+    use crate::raft::storage::machine::snapshot_meta;
     use crate::store::DataDir;
     use futures::FutureExt as _;
 

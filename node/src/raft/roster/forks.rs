@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard};
 
 use super::Roster;
-use crate::lives::Fork;
+use crate::store::boot_count::Fork;
 
 #[derive(Default)]
 pub(crate) struct Forks(Mutex<Inner>);

@@ -11,10 +11,10 @@ use holdfast_machine::plant::{self, Plant};
 use holdfast_proto::peer;
 
 use super::{Roster, Trust};
-use crate::lives::Had;
 use crate::raft::convert;
 use crate::raft::types::Raft;
 use crate::store::HeardOf;
+use crate::store::boot_count::Had;
 
 pub(super) type Synced = Box<dyn Fn() -> Option<peer::Progress> + Send + Sync>;
 

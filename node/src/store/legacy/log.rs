@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::pages;
-use crate::store::db::{Db, Sizes};
-use crate::store::files::Files;
 use crate::store::log::{Kind, Record, Tip};
-use crate::store::rows::{self, Head, ReadError, RowError};
+use crate::store::state::db::{Db, Sizes};
+use crate::store::state::files::Files;
+use crate::store::state::rows::{self, Head, ReadError, RowError};
 use crate::store::{DataDir, StoreError};
 
 const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 2 << 20 };
@@ -194,8 +194,8 @@ mod tests {
 
     use super::*;
     use crate::store::LogStore;
-    use crate::store::header::{Layout, LogFormat};
-    use crate::store::rows::LARGE_BYTES;
+    use crate::store::dir::data_dir::{Layout, LogFormat};
+    use crate::store::state::rows::LARGE_BYTES;
 
     fn open(path: &Path) -> DataDir {
         DataDir::open(path, Arc::new(|fault| panic!("{fault}"))).expect("open")

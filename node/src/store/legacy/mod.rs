@@ -22,10 +22,11 @@ use std::sync::Arc;
 
 use holdfast_machine::{State, objects};
 
-use super::bodies::{Bodies, Hash};
-use super::building::Building;
-use super::header::{Layout, LogFormat};
-use super::{DataDir, Row, StoreError, damage};
+use super::dir::data_dir::{Layout, LogFormat};
+use super::state::bodies::{Bodies, Hash};
+use super::state::building::Building;
+use super::state::damage;
+use super::{DataDir, Row, StoreError};
 
 /// Room for the first files of the new database and log.
 const ROOM_BYTES_MIN: u64 = 24 << 20;

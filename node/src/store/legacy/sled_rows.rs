@@ -16,9 +16,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::Old;
-use crate::store::db::{Db, Sizes};
-use crate::store::generation::applied_index;
-use crate::store::rows::{Head, ReadError};
+use crate::store::state::db::{Db, Sizes};
+use crate::store::state::generation::applied_index;
+use crate::store::state::rows::{Head, ReadError};
 use crate::store::{Fault, StoreError};
 
 const SIZES: Sizes = Sizes { segment: 8 << 20, cache: 4 << 20 };
@@ -98,8 +98,8 @@ fn number(bytes: &[u8]) -> u64 {
 mod tests {
     use super::super::row_files::tests::change;
     use super::*;
-    use crate::store::db::tests::fault;
-    use crate::store::rows;
+    use crate::store::state::db::tests::fault;
+    use crate::store::state::rows;
 
     type Rows<'a> = &'a [(u8, Option<Vec<u8>>)];
 

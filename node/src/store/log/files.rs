@@ -17,7 +17,8 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::frame::{HEADER_BYTES, Header, Kind, Spot, frame_bytes};
-use crate::store::{Fault, locked, private, record, sync};
+use crate::store::dir::{private, record};
+use crate::store::{Fault, locked, sync};
 
 /// The files of one log, open for reading.
 pub(super) struct Files {

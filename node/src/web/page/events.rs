@@ -7,7 +7,7 @@ use holdfast_proto::peer::event::What;
 use holdfast_proto::peer::{Event, FailOver, Presence, TakeOver};
 
 use super::text::{Clock, Shown as _};
-use crate::words::{ago, fine, human, node_name};
+use crate::monitoring::words::{ago, fine, human, node_name};
 
 /// The newest events that are shown without a click.
 pub(super) const UNFOLDED_MAX: usize = 10;

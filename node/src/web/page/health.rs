@@ -6,9 +6,11 @@ use std::time::Duration;
 use holdfast_proto::v1::{ClusterHealth, Link, Security, Verdict};
 
 use super::text::Clock;
-use crate::diagnosis::{self, Backup, Cluster, Finding, Level, Member, State, round_trip};
+use crate::monitoring::diagnosis::{
+    self, Backup, Cluster, Finding, Level, Member, State, round_trip,
+};
+use crate::monitoring::words::{ago, can_fail, fine, human, node_name, role, size};
 use crate::raft::types;
-use crate::words::{ago, can_fail, fine, human, node_name, role, size};
 
 /// What a node knows at one moment.
 pub(super) struct Facts {

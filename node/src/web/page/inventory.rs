@@ -10,7 +10,7 @@ use std::time::Duration;
 use holdfast_machine::changesources::{self, ChangeSource};
 use holdfast_machine::{Fault, State, locks, masters, values};
 
-use crate::plugin::{self, Layout, MasterReport, Poll, Polls, Recorded, SourceReport};
+use crate::monitoring::plugin::{self, Layout, MasterReport, Poll, Polls, Recorded, SourceReport};
 use crate::runtime::{self, Instant};
 
 /// An inventory is kept for so many times as long as it took to read, so that reading takes 2% of one core.

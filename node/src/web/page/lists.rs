@@ -9,9 +9,9 @@ use holdfast_machine::{grouped, masters};
 use super::inventory::{Inventory, Lock, PARTIES_MAX, Source};
 use super::query::{List, Paged, Query};
 use crate::grpc::NAMESPACE_DEFAULT;
-use crate::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX};
-use crate::plugin::{Layout, MasterReport, Takeover};
-use crate::words::{ago, human};
+use crate::monitoring::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX};
+use crate::monitoring::plugin::{Layout, MasterReport, Takeover};
+use crate::monitoring::words::{ago, human};
 
 /// The namespaces that are links. If there are more, the others can be typed.
 pub(super) const NAMESPACE_LINKS_MAX: usize = 12;

@@ -34,7 +34,7 @@ use tokio::sync::Mutex;
 
 use crate::grpc::Calls;
 use crate::grpc::access::caller::Caller;
-use crate::node::Node;
+use crate::request::node::Node;
 use crate::runtime;
 use crate::store::Network;
 use document::{Notice, Status};

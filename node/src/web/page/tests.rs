@@ -21,7 +21,7 @@ use super::inventory::{Inventory, PARTIES_MAX};
 use super::lists::{Lists, NAMESPACE_LINKS_MAX, Namespaces, SEARCH_WORDS_MAX};
 use super::query::{Query, ROWS_MAX};
 use super::text::{Clock, Shown as _};
-use crate::plugin::{MASTER_CLASS, POLL_CLASS};
+use crate::monitoring::plugin::{MASTER_CLASS, POLL_CLASS};
 
 const NOW: Duration = Duration::from_secs(1_700_000_000);
 const NOW_MS: u64 = NOW.as_secs() * 1000;

@@ -21,7 +21,7 @@ use crate::grpc::access::guard::Check;
 use crate::grpc::access::link;
 use crate::grpc::access::rules::Ruled;
 use crate::grpc::{self, Calls};
-use crate::node::Node;
+use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
 /// How long a read or a write may wait for a quorum unless the request says, in milliseconds: several elections.

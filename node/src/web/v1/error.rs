@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::answer;
-use crate::measures::Measures;
+use crate::request::counters::Counters;
 use crate::web::guard::Refused;
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
@@ -111,9 +111,9 @@ impl Error {
         self
     }
 
-    pub(super) fn count(&self, measures: &Measures) {
+    pub(super) fn count(&self, counters: &Counters) {
         if let Some(label) = self.0.label {
-            measures.refused(label);
+            counters.refused(label);
         }
     }
 

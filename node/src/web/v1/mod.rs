@@ -47,7 +47,7 @@ use tonic::Status;
 use super::StaysOpen;
 use crate::grpc::access::link;
 use crate::grpc::access::rules::quoted;
-use crate::node::Node;
+use crate::request::node::Node;
 use crate::runtime;
 use call::{Api, Call};
 pub(super) use error::Error;
@@ -97,7 +97,7 @@ async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Respon
     };
     link.stay_until(runtime::now() + IDLE_MAX);
     let mut response = answer.unwrap_or_else(|error| {
-        error.count(&api.calls.0.measures);
+        error.count(&api.calls.0.counters);
         error.into_response()
     });
     response.extensions_mut().insert(StaysOpen);

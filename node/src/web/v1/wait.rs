@@ -19,9 +19,9 @@ use super::object::ObjectName;
 use super::query::{Query, millis_of};
 use crate::grpc::OUT_OF_TOUCH_MAX;
 use crate::grpc::access::guard::Check;
-use crate::raft::watchers::{Filter, Kind};
+use crate::raft::history::watchers::{Filter, Kind};
+use crate::request::watch::{Step, Watch};
 use crate::runtime::{self, Instant};
-use crate::watch::{Step, Watch};
 
 /// Longest wait of one request. Proxies end idle requests much sooner.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(3600);

@@ -1,0 +1,158 @@
+//! What is known about an accepted connection, and closing it when its caller loses the right to it.
+//!
+//! Closing the connection ends all its streams, even those whose caller has stopped reading.
+
+mod calls;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::task::Waker;
+use std::time::Duration;
+
+use futures::task::AtomicWaker;
+use holdfast_machine::{State, trust};
+
+pub(crate) use calls::CALLS_MAX;
+
+use crate::raft::roster::Roster;
+use crate::runtime::{self, Instant};
+use crate::security::tokens;
+
+/// How long a connection to a secured node stays open before its caller has proved who it is.
+const STRANGER_MAX: Duration = Duration::from_secs(10);
+
+/// One connection. Each of its requests has an `Arc<Link>` in its extensions.
+pub(crate) struct Link {
+    pub(crate) remote: SocketAddr,
+    pub(super) proof: Proof,
+    pub(super) calls: calls::Calls,
+    since: Instant,
+    /// When it ends unless it speaks HTTP/2; `None` until a request has set that.
+    until: Mutex<Option<Instant>>,
+    /// Why its calls were let in. A proxy sends the calls of several callers on one connection.
+    passes: Mutex<BTreeSet<Pass>>,
+    is_cut: AtomicBool,
+    task: AtomicWaker,
+}
+
+/// What the handshake has shown.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// There was no handshake.
+    Plain,
+    /// TLS, without a certificate of the caller.
+    Anonymous,
+    /// TLS, and the caller has the key with this fingerprint.
+    Key(String),
+}
+
+/// A reason to let a call in.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pass {
+    /// The node was not secured.
+    Unsecured,
+    /// The connection has the key of a member.
+    Member,
+    /// The call had the token with this id, of the credential with the id `of`.
+    Token { id: u64, of: u64 },
+}
+
+impl Link {
+    pub(crate) fn has_tls(&self) -> bool {
+        self.proof != Proof::Plain
+    }
+
+    pub(super) fn key(&self) -> Option<&str> {
+        if let Proof::Key(key) = &self.proof { Some(key) } else { None }
+    }
+
+    /// Keeps the connection open until then, if it speaks HTTP/1.
+    pub(crate) fn stay_until(&self, deadline: Instant) {
+        *locked(&self.until) = Some(deadline);
+    }
+
+    /// The last such time.
+    pub(crate) fn until(&self) -> Option<Instant> {
+        *locked(&self.until)
+    }
+
+    pub(super) fn passed(&self, pass: Pass) {
+        locked(&self.passes).insert(pass);
+    }
+
+    /// Whether the connection has to end. If not, the task is woken when it has to.
+    pub(crate) fn is_cut(&self, task: &Waker) -> bool {
+        self.task.register(task);
+        self.is_cut.load(Ordering::Acquire)
+    }
+
+    /// Closes the connection before the next sweep if it has used a token that is retired by now. Its client then
+    /// connects with its new file and repeats the call, where a refusal would reach the program.
+    pub(super) fn cut_if_retired(&self, state: &State, token: u64) {
+        let is_retired = |pass: &Pass| match *pass {
+            Pass::Token { id, of } => {
+                id == token && trust::has_credential(state, of) && !tokens::is_valid(state, id, of)
+            }
+            Pass::Unsecured | Pass::Member => false,
+        };
+        if locked(&self.passes).iter().any(is_retired) {
+            self.cut();
+        }
+    }
+
+    fn cut(&self) {
+        self.is_cut.store(true, Ordering::Release);
+        self.task.wake();
+    }
+
+    fn may_stay(&self, state: &State, roster: &Roster) -> bool {
+        let passes = locked(&self.passes);
+        let holds = |pass: &Pass| match pass {
+            Pass::Unsecured => false,
+            Pass::Member => self.key().is_some_and(|key| roster.holder(key).is_some()),
+            Pass::Token { id, of } => tokens::is_valid(state, *id, *of),
+        };
+        passes.iter().all(holds) && (!passes.is_empty() || self.since.elapsed() < STRANGER_MAX)
+    }
+}
+
+/// The open connections of both ports; clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Links(Arc<Mutex<Vec<Weak<Link>>>>);
+
+impl Links {
+    pub(crate) fn open(&self, remote: SocketAddr, proof: Proof) -> Arc<Link> {
+        let ((calls, until, passes, is_cut, task), since) = (Default::default(), runtime::now());
+        let link = Arc::new(Link { remote, proof, calls, since, until, passes, is_cut, task });
+        let mut links = locked(&self.0);
+        if links.len() == links.capacity() {
+            links.retain(|link| link.strong_count() > 0);
+            let open = links.len();
+            links.reserve(open);
+        }
+        links.push(Arc::downgrade(&link));
+        link
+    }
+
+    /// Closes the connections that a secured node no longer accepts.
+    pub(crate) fn sweep(&self, node: &crate::request::node::Node) {
+        let (state, roster) = (node.applied.state(), node.peers.roster());
+        for link in locked(&self.0).iter().filter_map(Weak::upgrade) {
+            // A credential may have been added, and used, since the state was taken.
+            if !link.may_stay(&state, roster) && !link.may_stay(&node.applied.state(), roster) {
+                link.cut();
+            }
+        }
+    }
+}
+
+/// The connection that a request came on.
+pub(crate) fn of(request: &axum::extract::Request) -> Arc<Link> {
+    Arc::clone(request.extensions().get().expect("every accepted connection has a link"))
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
+}

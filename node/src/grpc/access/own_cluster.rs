@@ -1,0 +1,67 @@
+//! Refuses calls that name another cluster.
+//!
+//! Sessions, leases and ids are numbers that two clusters give out alike. A program that outlives its
+//! cluster and reaches the next one at the same address would use them there, so a call may say in its
+//! metadata which cluster it is meant for. Calls that name none are carried out: clients of older
+//! releases send no such metadata.
+//!
+//! The check is around all services, before any of them looks at a call. Calls inside a `Pipeline` are
+//! covered by the stream that carries them.
+
+use axum::http::HeaderMap;
+use tonic::Status;
+
+use crate::request::node::Node;
+
+/// Metadata that names the cluster, spelt like `ResponseHeader.cluster_id`.
+pub(crate) const CLUSTER: &str = "holdfast-cluster";
+/// How much of a foreign name is repeated in the refusal, in characters: a cluster id has 36.
+const NAMED_CHARS_MAX: usize = 64;
+
+/// Refuses a call whose metadata names another cluster.
+pub(crate) fn check(node: &Node, headers: &HeaderMap) -> Result<(), Status> {
+    let named = other(headers, &node.peers.own().cluster_id);
+    named.map_or(Ok(()), |named| Err(node.other_cluster(&named)))
+}
+
+/// The cluster that a call names, if it is not `own`.
+fn other(headers: &HeaderMap, own: &str) -> Option<String> {
+    let named = headers.get_all(CLUSTER).iter().find(|named| named.as_bytes() != own.as_bytes())?;
+    Some(String::from_utf8_lossy(named.as_bytes()).chars().take(NAMED_CHARS_MAX).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    const OWN: &str = "3b1f8a52-7c0e-4f6d-9a54-0d2f1c9b7e11";
+    const OTHER: &str = "c95d0c34-1f7b-4a0e-8f0c-54a1be2f6d02";
+
+    fn named(names: &[&[u8]]) -> Option<String> {
+        let mut headers = HeaderMap::new();
+        for name in names {
+            headers.append(CLUSTER, HeaderValue::from_bytes(name).unwrap());
+        }
+        other(&headers, OWN)
+    }
+
+    #[test]
+    fn calls_that_name_this_cluster_or_none_are_let_in() {
+        assert_eq!(named(&[]), None);
+        assert_eq!(named(&[OWN.as_bytes()]), None);
+        assert_eq!(named(&[OWN.as_bytes(), OWN.as_bytes()]), None);
+    }
+
+    #[test]
+    fn any_other_name_is_refused_and_repeated_up_to_a_length() {
+        assert_eq!(named(&[OTHER.as_bytes()]).as_deref(), Some(OTHER));
+        assert_eq!(named(&[OWN.as_bytes(), OTHER.as_bytes()]).as_deref(), Some(OTHER));
+        assert_eq!(named(&[b""]).as_deref(), Some(""));
+        assert_eq!(named(&[b"\xff"]).as_deref(), Some("\u{fffd}"));
+        let longest = "x".repeat(NAMED_CHARS_MAX);
+        assert_eq!(named(&[longest.as_bytes()]), Some(longest.clone()));
+        assert_eq!(named(&[format!("{longest}x").as_bytes()]), Some(longest));
+    }
+}

@@ -1,0 +1,403 @@
+//! The peer service: Raft's messages, forwarded writes, read indexes and digests.
+//!
+//! Every call but `Hello` is checked first: one that is meant for another node, a sender of another
+//! cluster, of another data directory under a known id, of a directory that was put back to an earlier
+//! state, or of a copy is refused. A copy is told by its nonce: the process that answers at the member's
+//! own address has another one.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::http::{HeaderValue, Response as HttpResponse};
+use axum::middleware::{from_fn_with_state, map_response};
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
+use holdfast_proto::peer;
+use holdfast_proto::peer::peer_server::{Peer, PeerServer};
+use openraft::raft::TransferLeaderRequest;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::failover::Failover;
+use super::gate::{self, Gate};
+use crate::grpc::access::peers::{self as access, Stranger};
+use crate::monitoring::alarm;
+use crate::raft::convert;
+use crate::raft::network::{MESSAGE_BYTES_MAX, Peers, Received, keys};
+use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::raft::roster::{Asks, Caller, Start, Unwelcome};
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
+use crate::runtime;
+use crate::tasks::rejoin;
+
+/// How long the process at a near member's address may take to say who it is.
+const HELLO_MAX: Duration = Duration::from_millis(300);
+/// Answers to forwarded writes that wait for the connection.
+const ANSWERS_AHEAD: usize = 1024;
+
+/// Everything that other nodes may call. Each answer says who gives it.
+pub(crate) fn peer_routes(gate: &Gate) -> Routes {
+    let failover = Failover::default();
+    let calls = PeerCalls { gate: gate.clone(), known: Arc::default(), failover };
+    let service = PeerServer::new(calls)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let members_only = from_fn_with_state(gate.clone(), access::check);
+    let gate = gate.clone();
+    let sign = move |mut response: HttpResponse<axum::body::Body>| {
+        if let Some(peers) = gate.peers() {
+            let own = peers.own();
+            response.headers_mut().insert(keys::NODE, HeaderValue::from(own.node_id));
+            response.headers_mut().insert(keys::INCARNATION, HeaderValue::from(own.incarnation));
+        }
+        std::future::ready(response)
+    };
+    Routes::from(
+        Routes::new(service).into_axum_router().layer(map_response(sign)).layer(members_only),
+    )
+}
+
+#[derive(Clone)]
+struct PeerCalls {
+    gate: Gate,
+    /// The newest start of each member whose process was made sure of.
+    known: Arc<Mutex<BTreeMap<u64, Start>>>,
+    failover: Failover,
+}
+
+fn failed(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+fn malformed(error: convert::Malformed) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn unwelcome(why: Unwelcome) -> Status {
+    Status::failed_precondition(why.to_string())
+}
+
+impl PeerCalls {
+    /// The node, if the call is for it and its caller may make it.
+    async fn check(&self, metadata: &MetadataMap, asks: Asks) -> Result<&Arc<Node>, Status> {
+        if let Some(peers) = self.gate.peers() {
+            peers.roster().admit_cluster(gate::cluster(metadata)).map_err(unwelcome)?;
+        }
+        let caller = gate::caller(metadata)?;
+        let node = match self.gate.node() {
+            Ok(node) => node,
+            Err(starting) => {
+                self.gate.note(caller);
+                return Err(starting);
+            }
+        };
+        let leads = matches!(node.lead.borrow().leader, Leader::Me(_));
+        node.peers.roster().admit(&caller, asks, leads).map_err(unwelcome)?;
+        self.make_sure(&node.peers, &caller).await.map_err(unwelcome)?;
+        Ok(node)
+    }
+
+    /// Makes sure that a new process of a member is no copy beside its original, and remembers it.
+    async fn make_sure(&self, peers: &Peers, caller: &Caller) -> Result<(), Unwelcome> {
+        let id = caller.node_id;
+        if self.known().get(&id) == Some(&caller.start) {
+            return Ok(());
+        }
+        let Some(member) = peers.roster().member(id) else { return Ok(()) };
+        let deadline = peers.roster().distances.deadline(id, HELLO_MAX, DIAL_TRIPS);
+        for endpoint in peers.roster().endpoints(id) {
+            // Nobody answers there: the caller may be that node on its way to a new address.
+            let Ok(hello) = peers.ask_who(&endpoint, deadline).await else { continue };
+            let is_it = hello.node_id == id && hello.incarnation == member.incarnation;
+            if is_it && rejoin::are_rivals(caller.start, &hello) {
+                return Err(Unwelcome::Copy { node: id, endpoint });
+            }
+        }
+        if caller.start.starts > 0 {
+            let (peers, caller) = (peers.clone(), caller.clone());
+            runtime::blocking(move || {
+                peers.roster().hear(id, caller.incarnation, caller.start);
+            })
+            .await;
+        }
+        self.known().insert(id, caller.start);
+        Ok(())
+    }
+
+    fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Start>> {
+        self.known.lock().expect("no code panics while it holds this lock")
+    }
+
+    /// Somebody says who it is, where it is, and what it has heard from this node.
+    fn met(&self, metadata: &MetadataMap, greeting: peer::HelloRequest) -> Result<(), Status> {
+        let Some(from) = greeting.from else { return Ok(()) };
+        let caller = gate::caller(metadata)?;
+        let Some(peers) = self.gate.peers() else {
+            self.gate.note(caller);
+            return Ok(());
+        };
+        peers.roster().note_invitation(&greeting.fork);
+        if peers.roster().admit_member(&caller, false).is_err() {
+            return Ok(());
+        }
+        if let Some(lost) = peers.roster().own_loss(greeting.heard.as_ref()) {
+            match self.gate.node() {
+                Ok(node) => node.has_forgotten(lost),
+                Err(_starting) => peers.roster().forget(&lost),
+            }
+        }
+        // To make sure of the caller may take a call to it, which waits for this answer.
+        let (calls, peers) = (self.clone(), peers.clone());
+        runtime::spawn(async move {
+            if calls.make_sure(&peers, &caller).await.is_ok() {
+                let roster = peers.roster();
+                roster.note_endpoint(from.node_id, from.incarnation, &from.peer_endpoint);
+            }
+        });
+        Ok(())
+    }
+}
+
+type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl Peer for PeerCalls {
+    type StreamAppendStream = Answers<peer::AppendResponse>;
+    type ForwardStream = Answers<peer::ForwardResponse>;
+
+    async fn hello(
+        &self,
+        request: Request<peer::HelloRequest>,
+    ) -> Result<Response<peer::HelloResponse>, Status> {
+        let answer = self.gate.answer(request.get_ref());
+        if let Some(stranger) = request.extensions().get::<Stranger>() {
+            return stranger.answer(request.get_ref(), answer).map(Response::new);
+        }
+        let (metadata, _, greeting) = request.into_parts();
+        self.met(&metadata, greeting)?;
+        Ok(Response::new(answer))
+    }
+
+    async fn stream_append(
+        &self,
+        request: Request<Streaming<peer::AppendRequest>>,
+    ) -> Result<Response<Self::StreamAppendStream>, Status> {
+        let node = self.check(request.metadata(), Asks::Store).await?;
+        // A message that cannot be read ends the stream: openraft sees its input close, and the
+        // leader opens a new one.
+        let Caller { node_id, start: Start { nonce, .. }, .. } = gate::caller(request.metadata())?;
+        let (gate, failover) = (self.gate.clone(), self.failover.clone());
+        let requests =
+            futures::stream::unfold((request.into_inner(), None), move |(mut messages, last)| {
+                let (gate, failover) = (gate.clone(), failover.clone());
+                async move {
+                    let Some(message) = messages.message().await.ok().flatten() else {
+                        if let Some(led) = last {
+                            failover.line_ended(&gate, nonce, led);
+                        }
+                        return None;
+                    };
+                    let last = message.leader_synced;
+                    let request = convert::append_from_wire(message)
+                        .inspect_err(|error| {
+                            tracing::warn!("cannot append entries from a peer: {error}")
+                        })
+                        .ok()?;
+                    let led = request.vote.leader_id;
+                    let had = peer::Progress { term: led.term, last };
+                    gate.peers()?.roster().note_had(node_id, nonce, had);
+                    Some((request, (messages, Some(led))))
+                }
+            });
+        let applied = Arc::clone(&node.inbox.applied);
+        let answers = node.inbox.append(requests).map(move |answer| {
+            Ok(convert::appended_to_wire(answer.map_err(failed)?, applied.wants_notices()))
+        });
+        Ok(Response::new(Box::pin(answers)))
+    }
+
+    async fn vote(
+        &self,
+        request: Request<peer::VoteRequest>,
+    ) -> Result<Response<peer::VoteResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Vote).await?;
+        let request = convert::vote_request_from_wire(request.into_inner()).map_err(malformed)?;
+        let response = node.inbox.vote(request).await.map_err(failed)?;
+        Ok(Response::new(convert::vote_response_to_wire(&response)))
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<peer::VoteRequest>,
+    ) -> Result<Response<peer::VoteResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Vote).await?;
+        let request = convert::vote_request_from_wire(request.into_inner()).map_err(malformed)?;
+        let response = node.inbox.pre_vote(request).await.map_err(failed)?;
+        Ok(Response::new(convert::vote_response_to_wire(&response)))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<peer::TransferLeaderRequest>,
+    ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Stand).await?;
+        let request = request.into_inner();
+        let from = convert::vote_from_wire(request.from).map_err(malformed)?;
+        let last = request.last_log_id.map(convert::log_id_from_wire);
+        let request = TransferLeaderRequest::new(from, request.to, last);
+        let accepted = node.raft.handle_transfer_leader(request).await.map_err(failed)?;
+        accepted.map_err(|refused| Status::failed_precondition(refused.to_string()))?;
+        Ok(Response::new(peer::TransferLeaderResponse {}))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<peer::SnapshotFrame>>,
+    ) -> Result<Response<peer::InstallSnapshotResponse>, Status> {
+        use peer::snapshot_frame::Frame;
+        let node = self.check(request.metadata(), Asks::Store).await?;
+        let mut frames = request.into_inner();
+        let mut received: Option<Received> = None;
+        while let Some(frame) = frames.message().await? {
+            match (frame.frame, &mut received) {
+                (Some(Frame::Header(header)), None) => {
+                    let store = node.store.clone();
+                    let spare_bytes = node.look_at_disk().await.map_err(failed)?.spare_bytes();
+                    let begun = Received::begin(header, store, spare_bytes).map_err(failed)?;
+                    node.inbox.lag.awaits_snapshot(begun.meta.last_log_id.map_or(0, |id| id.index));
+                    received = Some(begun);
+                }
+                (Some(Frame::Rows(rows)), Some(received)) => {
+                    received.rows(&rows).map_err(failed)?;
+                }
+                (Some(Frame::Body(bytes)), Some(_)) => {
+                    let mut taking = received.take().expect("matched above");
+                    // Not in the background: on a busy machine, each body would wait for a turn.
+                    let taken = runtime::blocking(move || taking.body(&bytes).map(|()| taking));
+                    received = Some(taken.await.map_err(failed)?);
+                }
+                (Some(Frame::End(end)), Some(_)) => {
+                    let received = received.take().expect("matched above");
+                    return install(node, received, end).await;
+                }
+                (Some(Frame::Header(_)), Some(_))
+                | (Some(Frame::Rows(_) | Frame::Body(_) | Frame::End(_)), None)
+                | (None, _) => {
+                    return Err(Status::invalid_argument("snapshot frames out of order"));
+                }
+            }
+        }
+        Err(Status::invalid_argument("the snapshot ended without its end frame"))
+    }
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<peer::ForwardRequest>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        let mut requests = request.into_inner();
+        let (answers, ready) = mpsc::channel(ANSWERS_AHEAD);
+        let node = Arc::clone(node);
+        runtime::spawn(async move {
+            // The stream ends when the follower closes it, or its connection breaks.
+            while let Ok(Some(request)) = requests.message().await {
+                let (node, answers) = (Arc::clone(&node), answers.clone());
+                runtime::spawn(async move {
+                    let response = node.take_forwarded(request).await;
+                    // The follower is gone: it has told its callers that the outcome is unknown.
+                    let _ = answers.send(Ok(response)).await;
+                });
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(ready))))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<peer::ReadIndexRequest>,
+    ) -> Result<Response<peer::ReadIndexResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        let timeout = Duration::from_millis(request.get_ref().timeout_ms);
+        let confirmed = node.read_index(runtime::now() + timeout).await;
+        let (term, index) = confirmed.map_err(failed)?;
+        let read_log_id = Some(peer::LogId { term, index });
+        Ok(Response::new(peer::ReadIndexResponse { read_log_id }))
+    }
+
+    async fn digest(
+        &self,
+        request: Request<peer::DigestRequest>,
+    ) -> Result<Response<peer::DigestResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        let asked = request.get_ref().index;
+        let remembered = node.applied.digests();
+        let digest = remembered.iter().find(|(index, _)| *index == asked);
+        Ok(Response::new(peer::DigestResponse {
+            digest: digest.map(|(_, digest)| Bytes::copy_from_slice(digest)),
+            version: crate::tasks::divergence::DIGEST_VERSION,
+        }))
+    }
+
+    async fn body(
+        &self,
+        request: Request<peer::BodyRequest>,
+    ) -> Result<Response<peer::BodyResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        Ok(Response::new(super::mend::answer(node, request.get_ref()).await))
+    }
+
+    async fn report(
+        &self,
+        request: Request<peer::ReportRequest>,
+    ) -> Result<Response<peer::ReportResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        Ok(Response::new(node.reports_for_peer()))
+    }
+
+    async fn events(
+        &self,
+        request: Request<peer::EventsRequest>,
+    ) -> Result<Response<peer::EventsResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        node.applied.events.merge(request.into_inner().events);
+        Ok(Response::new(peer::EventsResponse { events: node.recent_events() }))
+    }
+
+    async fn space(
+        &self,
+        request: Request<peer::SpaceRequest>,
+    ) -> Result<Response<peer::SpaceResponse>, Status> {
+        let node = self.check(request.metadata(), Asks::Other).await?;
+        let space = node.look_at_disk().await.map_err(failed)?;
+        Ok(Response::new(peer::SpaceResponse {
+            free_bytes: space.free_bytes,
+            floor_bytes: space.floor_bytes,
+            low: space.is_low,
+            free_inodes: space.free_inodes,
+            floor_inodes: space.floor_inodes,
+            disk_waits_ms: u64::try_from(node.waits_for_disk().hangs.as_millis())
+                .unwrap_or(u64::MAX),
+            slow: node.alarms.is_raised(alarm::DISK_SLOW),
+        }))
+    }
+}
+
+async fn install(
+    node: &Node,
+    received: Received,
+    end: peer::SnapshotEnd,
+) -> Result<Response<peer::InstallSnapshotResponse>, Status> {
+    let finished = runtime::background(move || received.finish(&end)).await;
+    let (vote, snapshot) = finished.map_err(failed)?;
+    let installed = node.inbox.install(vote, snapshot).await;
+    let response = installed.map_err(failed)?;
+    node.snapshots.installed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    let vote = Some(convert::vote_to_wire(response.vote));
+    Ok(Response::new(peer::InstallSnapshotResponse { vote }))
+}

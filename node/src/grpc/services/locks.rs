@@ -1,0 +1,254 @@
+//! The service `Locks`.
+
+use holdfast_machine::locks::{self, Command, Party, Requester, Slots, Want};
+use holdfast_machine::{Command as Any, Reply, level};
+use holdfast_proto::v1;
+use holdfast_proto::v1::locks_server::Locks as Service;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use crate::grpc::{Answered, Calls, foreign, namespace};
+
+/// A number that the state machine keeps below 2^32, because slots are few.
+fn small(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}
+
+fn lock(held: locks::Held) -> v1::Lock {
+    let capacity = held.capacity.unwrap_or(0);
+    let describe = |party: Party| {
+        let to_wire = |Requester { host, pid, label }| v1::Requester { host, pid, label };
+        (party.weight.unwrap_or(capacity), party.requester.map(to_wire), party.since_wall_ms)
+    };
+    let holders = held.holders.into_iter().map(|holder| {
+        let (weight, requester, since_unix_ms) = describe(holder.party);
+        v1::LockHolder {
+            slot: small(holder.slot),
+            lease_id: holder.lease,
+            token: holder.token,
+            lease_remaining_ms: holder.remaining_ms,
+            weight,
+            requester,
+            since_unix_ms,
+        }
+    });
+    let waiting_lease_ids = held.waiters.iter().map(|waiter| waiter.lease).collect();
+    let waiters = held.waiters.into_iter().map(|waiter| {
+        let (weight, requester, since_unix_ms) = describe(waiter.party);
+        v1::LockWaiter { lease_id: waiter.lease, weight, requester, since_unix_ms }
+    });
+    v1::Lock {
+        name: held.name,
+        slots: small(held.slots.count()),
+        capacity,
+        holders: holders.collect(),
+        waiting_lease_ids,
+        waiters: waiters.collect(),
+        slot_names: match held.slots {
+            Slots::Count(_) => Vec::new(),
+            Slots::Named(names) => names,
+        },
+    }
+}
+
+impl Calls {
+    async fn write_lock(
+        &self,
+        metadata: &MetadataMap,
+        context: Option<v1::WriteContext>,
+        command: Command,
+    ) -> Result<(locks::Reply, v1::ResponseHeader), Status> {
+        let Answered { reply, header } = self.write(metadata, context, Any::Locks(command)).await?;
+        let Reply::Locks(reply) = reply else { return Err(foreign(&reply)) };
+        Ok((reply, header))
+    }
+
+    /// The command for a request, in the newest form that all nodes can read.
+    fn acquire_command(&self, mut request: v1::AcquireRequest) -> Result<Command, Status> {
+        let want = want(&mut request).map_err(|message| self.0.bad_request(message))?;
+        let v1::AcquireRequest { name, lease_id: lease, first_lease_id: first_lease, .. } = request;
+        let (namespace, waits) = (namespace(request.namespace), !request.only_free);
+        let from_wire = |v1::Requester { host, pid, label }| Requester { host, pid, label };
+        let requester = request.requester.map(from_wire);
+        let state = self.0.applied.state();
+        match want {
+            Want::Slots(slots) if state.header().level < level::WEIGHTS => {
+                // The requester is dropped, but refused as it will be after the upgrade.
+                let checked = requester.as_ref().map_or(Ok(()), Requester::validate);
+                checked.map_err(|refusal| self.0.refused(&refusal, state.header().revision))?;
+                Ok(Command::Acquire { namespace, name, slots, lease, waits, first_lease })
+            }
+            Want::Slots(_) | Want::Units { .. } => {
+                Ok(Command::Ask { namespace, name, want, lease, waits, first_lease, requester })
+            }
+        }
+    }
+}
+
+/// What a request asks for, or how it contradicts itself. Takes the names of the slots out of it.
+fn want(request: &mut v1::AcquireRequest) -> Result<Want, String> {
+    let names = std::mem::take(&mut request.slot_names);
+    match (request.capacity, request.slots, names.len()) {
+        // Clients send 0 slots so that older releases refuse the request.
+        (Some(capacity), None | Some(0), 0) => {
+            Ok(Want::Units { capacity, weight: request.weight.unwrap_or(1) })
+        }
+        (Some(_), ..) => Err("the request has both a capacity and slots; name only one".to_owned()),
+        _ if request.weight.is_some() => {
+            Err("the request has a weight but no capacity; name the lock's capacity".to_owned())
+        }
+        (None, count, 0) => Ok(Want::Slots(Slots::Count(count.unwrap_or(1).into()))),
+        (None, Some(count), named) if named != count as usize => {
+            Err(format!("slot_names has {named} names for {count} slots; name all of them or none"))
+        }
+        _ => Ok(Want::Slots(Slots::Named(names))),
+    }
+}
+
+#[tonic::async_trait]
+impl Service for Calls {
+    async fn open_lock_lease(
+        &self,
+        request: Request<v1::OpenLockLeaseRequest>,
+    ) -> Result<Response<v1::OpenLockLeaseResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let v1::OpenLockLeaseRequest { context, ttl_ms, grace_ms, .. } = request;
+        let namespace = namespace(request.namespace);
+        let command = Command::OpenLease { namespace, ttl_ms, grace_ms };
+        let (reply, header) = self.write_lock(&metadata, context, command).await?;
+        let locks::Reply::Lease { lease } = reply else {
+            return Err(foreign(&Reply::Locks(reply)));
+        };
+        let (header, lease_id) = (Some(header), lease);
+        Ok(Response::new(v1::OpenLockLeaseResponse { header, lease_id }))
+    }
+
+    async fn acquire(
+        &self,
+        request: Request<v1::AcquireRequest>,
+    ) -> Result<Response<v1::AcquireResponse>, Status> {
+        use v1::acquire_response::Outcome;
+        let (metadata, _, request) = request.into_parts();
+        let (context, command) = (request.context, self.acquire_command(request)?);
+        let (reply, header) = self.write_lock(&metadata, context, command).await?;
+        let outcome = Some(match reply {
+            locks::Reply::Granted { token, slot } => {
+                Outcome::Granted(v1::LockGranted { token, slot: small(slot) })
+            }
+            locks::Reply::Waiting { ahead } => Outcome::Waiting(v1::WaitingForLock { ahead }),
+            locks::Reply::Taken => Outcome::Taken(v1::LockTaken {}),
+            locks::Reply::Lease { .. } | locks::Reply::Released(_) | locks::Reply::Stopped(_) => {
+                return Err(foreign(&Reply::Locks(reply)));
+            }
+        });
+        Ok(Response::new(v1::AcquireResponse { header: Some(header), outcome }))
+    }
+
+    async fn release_lock(
+        &self,
+        request: Request<v1::ReleaseLockRequest>,
+    ) -> Result<Response<v1::ReleaseLockResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let v1::ReleaseLockRequest { context, name, token, .. } = request;
+        let command = Command::Release { namespace: namespace(request.namespace), name, token };
+        let (reply, header) = self.write_lock(&metadata, context, command).await?;
+        let locks::Reply::Released(released) = reply else {
+            return Err(foreign(&Reply::Locks(reply)));
+        };
+        Ok(Response::new(v1::ReleaseLockResponse { header: Some(header), released }))
+    }
+
+    async fn stop_waiting(
+        &self,
+        request: Request<v1::StopWaitingRequest>,
+    ) -> Result<Response<v1::StopWaitingResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let v1::StopWaitingRequest { context, name, lease_id: lease, .. } = request;
+        let command = Command::StopWaiting { namespace: namespace(request.namespace), name, lease };
+        let (reply, header) = self.write_lock(&metadata, context, command).await?;
+        let locks::Reply::Stopped(waited) = reply else {
+            return Err(foreign(&Reply::Locks(reply)));
+        };
+        Ok(Response::new(v1::StopWaitingResponse { header: Some(header), waited }))
+    }
+
+    async fn get_lock(
+        &self,
+        request: Request<v1::GetLockRequest>,
+    ) -> Result<Response<v1::GetLockResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let state = self.read(&metadata, request.read).await?;
+        let found = locks::get(&state, &namespace(request.namespace), &request.name);
+        let (lock, header) = (self.checked(found)?.map(lock), Some(self.0.header_of(&state)));
+        Ok(Response::new(v1::GetLockResponse { header, lock }))
+    }
+
+    async fn list_locks(
+        &self,
+        request: Request<v1::ListLocksRequest>,
+    ) -> Result<Response<v1::ListLocksResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let state = self.read(&metadata, request.read).await?;
+        let found = locks::list(&state, &namespace(request.namespace), &request.after_name);
+        let (found, more) = self.checked(found)?;
+        let (locks, header) =
+            (found.into_iter().map(lock).collect(), Some(self.0.header_of(&state)));
+        Ok(Response::new(v1::ListLocksResponse { header, locks, more }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // L1 L4
+    #[test]
+    fn a_request_names_slots_or_a_capacity() {
+        let ask = |slots, names: &[&str], capacity, weight| {
+            let slot_names = names.iter().map(|name| (*name).to_owned()).collect();
+            let empty = v1::AcquireRequest::default();
+            want(&mut v1::AcquireRequest { slots, slot_names, capacity, weight, ..empty })
+        };
+        for slots in [None, Some(1)] {
+            assert_eq!(ask(slots, &[], None, None), Ok(Want::Slots(Slots::Count(1))));
+        }
+        let units = |weight| Ok(Want::Units { capacity: 8, weight });
+        assert_eq!(ask(None, &[], Some(8), None), units(1));
+        assert_eq!(ask(Some(0), &[], Some(8), Some(3)), units(3));
+        for (refused, says) in [
+            (ask(Some(1), &[], Some(8), None), "both a capacity and slots"),
+            (ask(None, &["a"], Some(8), None), "both a capacity and slots"),
+            (ask(None, &[], None, Some(1)), "a weight but no capacity"),
+            (ask(Some(2), &["a"], None, None), "1 names for 2 slots"),
+        ] {
+            assert!(refused.as_ref().is_err_and(|message| message.contains(says)), "{refused:?}");
+        }
+    }
+
+    /// The machine closes a page with the lock that takes it to `PAGE_BYTES_MAX`.
+    // L5
+    #[test]
+    fn a_page_that_ends_with_the_largest_lock_fits_into_a_message() {
+        use holdfast_machine::limits::{NAME_BYTES_MAX, PAGE_BYTES_MAX, WAITERS_PER_SOURCE_MAX};
+        use prost::Message as _;
+        /// What gRPC clients receive unless they are told otherwise.
+        const MESSAGE_BYTES_MAX: usize = 4 << 20;
+        let text = |bytes: u64| "x".repeat(small(bytes) as usize);
+        let (host, label) = (text(locks::HOST_BYTES_MAX), text(locks::LABEL_BYTES_MAX));
+        let requester = Some(Requester { host, pid: u32::MAX, label });
+        let party = Party { weight: None, requester, since_wall_ms: u64::MAX };
+        let [lease, token, remaining_ms] = [u64::MAX; 3];
+        let holder =
+            |slot| locks::Holder { slot, lease, token, remaining_ms, party: party.clone() };
+        let waiter = |_| locks::Waiter { lease, party: party.clone() };
+        let largest = lock(locks::Held {
+            name: "x".repeat(NAME_BYTES_MAX),
+            slots: Slots::Named(vec![text(locks::SLOTS_BYTES_MAX)]),
+            capacity: Some(locks::CAPACITY_MAX),
+            holders: (0..locks::SLOTS_MAX).map(holder).collect(),
+            waiters: (0..WAITERS_PER_SOURCE_MAX).map(waiter).collect(),
+        });
+        assert_eq!(largest.waiters[0].weight, locks::CAPACITY_MAX, "exclusive is all units");
+        assert!(PAGE_BYTES_MAX + largest.encoded_len() < MESSAGE_BYTES_MAX);
+    }
+}

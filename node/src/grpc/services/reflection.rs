@@ -1,0 +1,30 @@
+//! gRPC reflection, in its versions v1 and v1alpha. Both describe every service of the client port.
+
+use holdfast_proto::v1;
+use tonic::service::Routes;
+use tonic_reflection::pb;
+use tonic_reflection::server::Builder;
+
+/// The definitions of all services on the client port.
+pub(crate) const DEFINITIONS: [&[u8]; 4] = [
+    v1::FILE_DESCRIPTOR_SET,
+    tonic_health::pb::FILE_DESCRIPTOR_SET,
+    pb::v1::FILE_DESCRIPTOR_SET,
+    pb::v1alpha::FILE_DESCRIPTOR_SET,
+];
+/// Largest request, in bytes. It holds a host name and a symbol, and the answer or refusal repeats them.
+const REQUEST_BYTES_MAX: usize = 2048;
+
+/// These routes, and reflection.
+pub(crate) fn add_to(routes: Routes) -> Routes {
+    let builder = || {
+        let empty = Builder::configure().include_reflection_service(false);
+        DEFINITIONS.into_iter().fold(empty, Builder::register_encoded_file_descriptor_set)
+    };
+    let compiled = "the definitions were compiled with this binary";
+    let v1 = builder().build_v1().expect(compiled);
+    let v1alpha = builder().build_v1alpha().expect(compiled);
+    routes
+        .add_service(v1.max_decoding_message_size(REQUEST_BYTES_MAX))
+        .add_service(v1alpha.max_decoding_message_size(REQUEST_BYTES_MAX))
+}

@@ -1,0 +1,97 @@
+//! A whole init, run by the empty node that was asked: check all nodes, have all accept the founder, found.
+//!
+//! The runner keeps no state, and every runner derives the same founder. So inits can overlap, and any of them
+//! finishes one that was interrupted.
+//!
+//! Invariant: the admin's token is sent only to a node that has proved the seed's CA.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::tls::Untrusted;
+use holdfast_proto::v1::seeds_client::SeedsClient;
+use holdfast_proto::v1::{InitRequest, InitResponse, InitStep};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+
+use super::step::{other_founder, refused};
+use super::{Waiting, unavailable};
+use crate::grpc::status::to_stranger;
+use crate::raft::network::{Dialer, Expected};
+use crate::runtime;
+
+/// How long a node may take for one step, with the connection.
+const STEP_MAX: Duration = Duration::from_secs(5);
+/// Most nodes that one refusal describes, because it travels in a header.
+const CAUSES_MAX: usize = 5;
+
+/// The answers to one step, with the name of each node.
+type Answers<'a> = Vec<(&'a String, Result<InitResponse, Status>)>;
+
+pub(super) async fn run(waiting: &Waiting, metadata: &MetadataMap) -> Result<InitResponse, Status> {
+    let (names, mut founder) = (&waiting.seed.names, 0);
+    for (step, count) in
+        [(InitStep::Check, names.len()), (InitStep::Accept, names.len()), (InitStep::Found, 1)]
+    {
+        let asked = names.iter().take(count).map(|name| async move {
+            let (names, step) = (names.iter().cloned().collect(), step.into());
+            let request = InitRequest { step, names, name: name.clone(), founder };
+            let answer = runtime::until(runtime::now() + STEP_MAX, ask(waiting, metadata, request));
+            (name, answer.await.unwrap_or_else(|| Err(unavailable("no answer"))))
+        });
+        let mut answers = futures::future::join_all(asked).await;
+        let mut answered = answers.iter().flat_map(|(_, answer)| answer);
+        if let Some(member) = answered.find(|answer| !answer.cluster_id.is_empty()) {
+            return Ok(InitResponse { header: None, ..member.clone() });
+        }
+        if let Some((_, Ok(first))) = answers.first() {
+            founder = first.incarnation;
+            // Found before any node writes: more accepted founders would need more directories to be emptied.
+            for (_, answer) in &mut answers {
+                if answer.as_ref().is_ok_and(|it| ![0, founder].contains(&it.accepted)) {
+                    *answer = Err(refused(&other_founder(&waiting.seed)));
+                }
+            }
+        }
+        check_all(&answers)?;
+    }
+    Err(Status::internal("the founder has answered without a cluster"))
+}
+
+async fn ask(
+    waiting: &Waiting,
+    metadata: &MetadataMap,
+    request: InitRequest,
+) -> Result<InitResponse, Status> {
+    let dialer = Dialer { security: Arc::clone(waiting.gate.security()), source: None };
+    let channel = dialer.client(&request.name, Expected::Certified(Some(waiting.seed.ca_hash)));
+    let channel = channel.await.map_err(|error| match Untrusted::caused(&error) {
+        true => refused("it has another seed, or belongs to another cluster"),
+        false => unavailable(&error.to_string()),
+    })?;
+    let mut request = tonic::Request::new(request);
+    if let Some(token) = metadata.get("authorization") {
+        request.metadata_mut().insert("authorization", token.clone());
+    }
+    Ok(SeedsClient::new(channel).init(request).await?.into_inner())
+}
+
+/// Fails unless all nodes have agreed. Refusals come first, because waiting does not end them.
+fn check_all(answers: &Answers<'_>) -> Result<(), Status> {
+    let failed = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().err()?)));
+    let (refusing, missing): (Vec<_>, Vec<_>) = failed.partition(|(_, status)| {
+        use Code::{FailedPrecondition, PermissionDenied, Unauthenticated};
+        [FailedPrecondition, PermissionDenied, Unauthenticated].contains(&status.code())
+    });
+    let causes = |failed: &[(&&String, &Status)]| {
+        let lines = failed.iter().map(|(name, status)| format!("{name}: {}", status.message()));
+        Vec::from_iter(lines.take(CAUSES_MAX)).join("\n")
+    };
+    if !refusing.is_empty() {
+        Err(refused(&causes(&refusing)))
+    } else if !missing.is_empty() {
+        Err(to_stranger(Code::Unavailable, "NODE_MISSING", &causes(&missing)))
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,175 @@
+//! The client port of an empty node with a seed: it takes part in an init, and tells all other callers why it waits.
+//!
+//! `init` runs the steps of an init, and `step` carries out one of them here (decision 26).
+
+mod init;
+mod step;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, StatusCode, Version, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse as _, Response};
+use holdfast_machine::trust::{Authority, SecretHash};
+use holdfast_proto::secrets::{TEXT_BYTES_MAX, Token};
+use holdfast_proto::v1;
+use holdfast_proto::v1::seeds_server::{Seeds, SeedsServer};
+use tokio::sync::Notify;
+use tonic::service::Routes;
+use tonic::{Code, Status};
+
+use crate::grpc::access::caller;
+use crate::grpc::access::link::Link;
+use crate::grpc::header::is_grpc;
+use crate::grpc::peer::gate::{Gate, locked};
+use crate::grpc::status::to_stranger;
+use crate::runtime::{self, Instant};
+use crate::security::audit;
+use crate::store::{DataDir, Identity};
+
+const INIT: &str = "/holdfast.v1.Seeds/Init";
+const JOIN: &str = "/holdfast.v1.Cluster/Join";
+const STARTING: &str = "this node is starting";
+
+/// A seed file, with the names that this node was started with.
+#[derive(Clone)]
+pub(crate) struct Seed {
+    pub(crate) authority: Authority,
+    /// The SHA-256 hash of the CA's certificate.
+    pub(crate) ca_hash: [u8; 32],
+    pub(crate) secret: Token,
+    pub(crate) admin: SecretHash,
+    /// Of all nodes, so never empty.
+    pub(crate) names: BTreeSet<String>,
+    /// Of this node.
+    pub(crate) name: String,
+}
+
+/// An empty node with a seed.
+pub(crate) struct Waiting {
+    pub(crate) seed: Seed,
+    dir: DataDir,
+    gate: Gate,
+    since: Instant,
+    /// The identity while the node is empty. Held while a step of an init writes to the disk.
+    empty: Mutex<Option<Identity>>,
+    founded: Notify,
+    /// What callers are told. Held for moments.
+    why: Mutex<String>,
+}
+
+impl Waiting {
+    pub(crate) fn new(seed: Seed, dir: DataDir, gate: Gate) -> Arc<Waiting> {
+        let (empty, founded, why) = (Mutex::new(None), Notify::new(), Mutex::new(STARTING.into()));
+        Arc::new(Waiting { seed, dir, gate, since: runtime::now(), empty, founded, why })
+    }
+
+    /// Takes part in inits until one makes this node the founder, or `joining` ends. `pending` is durable.
+    pub(crate) async fn until<E>(
+        self: &Arc<Self>,
+        pending: Identity,
+        joining: impl Future<Output = Result<Identity, E>>,
+    ) -> Result<Identity, E> {
+        *locked(&self.empty) = Some(pending);
+        let joined = runtime::select! {
+            joined = joining => joined?,
+            () = self.founded.notified() => pending,
+        };
+        let waiting = Arc::clone(self);
+        runtime::blocking(move || *locked(&waiting.empty) = None).await;
+        self.explain(STARTING);
+        Ok(self.dir.identity().filter(|written| written.cluster_id.is_some()).unwrap_or(joined))
+    }
+
+    /// Sets what probes and clients are told.
+    pub(crate) fn explain(&self, why: &str) {
+        why.clone_into(&mut locked(&self.why));
+    }
+
+    /// What they are told now.
+    pub(crate) fn why(&self) -> String {
+        locked(&self.why).clone()
+    }
+
+    /// Everything on the client port. `/livez` is left to `probes`.
+    pub(crate) fn routes(self: &Arc<Self>, probes: Routes) -> Routes {
+        let bytes_max = usize::try_from(TEXT_BYTES_MAX).expect("it is small");
+        let seeds = SeedsServer::new(Calls(Arc::clone(self))).max_decoding_message_size(bytes_max);
+        let routes = probes.into_axum_router().route_service(INIT, seeds);
+        Routes::from(routes.layer(middleware::from_fn_with_state(Arc::clone(self), answer)))
+    }
+
+    fn unavailable(&self) -> Status {
+        unavailable(&locked(&self.why))
+    }
+}
+
+async fn answer(State(waiting): State<Arc<Waiting>>, request: Request, next: Next) -> Response {
+    match request.uri().path() {
+        "/livez" => next.run(request).await,
+        INIT => match check_admin(&waiting.seed, &request) {
+            Ok(()) => next.run(request).await,
+            Err(status) => status.into_http(),
+        },
+        // The caller repeats this in its own explanation, which would otherwise grow with each round.
+        JOIN => unavailable("it has no cluster either").into_http(),
+        _ if is_grpc(request.headers()) => waiting.unavailable().into_http(),
+        _ => {
+            let text = format!("not ready: {}\n", locked(&waiting.why));
+            let mut page = (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
+            if request.version() < Version::HTTP_2 {
+                page.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            page
+        }
+    }
+}
+
+fn check_admin(seed: &Seed, request: &Request) -> Result<(), Status> {
+    let link: &Arc<Link> = request.extensions().get().expect("every connection has a link");
+    if link.has_tls() && caller::secret(request.headers()) == Some(seed.admin) {
+        return Ok(());
+    }
+    let message = "an empty node knows only the admin's credential that was written with its seed";
+    audit::refused(link.remote.ip(), message);
+    Err(to_stranger(Code::Unauthenticated, "UNAUTHENTICATED", message))
+}
+
+/// With a reason for which clients of all releases try another node.
+fn unavailable(message: &str) -> Status {
+    to_stranger(Code::Unavailable, "NO_LEADER", message)
+}
+
+struct Calls(Arc<Waiting>);
+
+#[tonic::async_trait]
+impl Seeds for Calls {
+    async fn init(
+        &self,
+        request: tonic::Request<v1::InitRequest>,
+    ) -> Result<tonic::Response<v1::InitResponse>, Status> {
+        let answer = match request.get_ref().step() {
+            v1::InitStep::Unspecified => init::run(&self.0, request.metadata()).await,
+            v1::InitStep::Check | v1::InitStep::Accept | v1::InitStep::Found => {
+                step::run(&self.0, request.into_inner()).await
+            }
+        };
+        answer.map(tonic::Response::new)
+    }
+
+    async fn get_seed(
+        &self,
+        _: tonic::Request<v1::GetSeedRequest>,
+    ) -> Result<tonic::Response<v1::GetSeedResponse>, Status> {
+        Err(self.0.unavailable())
+    }
+
+    async fn change_seed(
+        &self,
+        _: tonic::Request<v1::ChangeSeedRequest>,
+    ) -> Result<tonic::Response<v1::ChangeSeedResponse>, Status> {
+        Err(self.0.unavailable())
+    }
+}

@@ -1,0 +1,215 @@
+//! The checks of `holdfast doctor` that need nothing but the cluster's own facts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_proto::v1::{NodeReport, Security};
+
+use super::Level::{Note, Problem, Warning};
+use super::{Backup, Cluster, Finding, Level, Member, State, remedies, round_trip};
+use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
+
+/// Up to this round trip, the shortest lease that the cluster accepts is long enough.
+const NEAR_MAX: Duration = Duration::from_millis(50);
+/// The 300 ms that Holdfast supports, and a tenth for the nodes' own work.
+const FAR_MAX: Duration = Duration::from_millis(330);
+/// The round trips that a lease must last, and those that it needs beside a fixed time to outlast a leader's death.
+const LEASE_TRIPS: u32 = 10;
+const FAIL_OVER_TRIPS: u32 = 30;
+const FAIL_OVER_FIXED: Duration = Duration::from_millis(1500);
+/// A mean above this has single syncs that take as long as the default election timeout.
+const SYNC_MAX: Duration = Duration::from_millis(50);
+/// A daily backup, and two hours for taking it.
+const BACKUP_AGE_MAX: Duration = Duration::from_secs(26 * 3600);
+
+/// The findings beside the verdict, the worst first.
+pub fn findings(cluster: &Cluster, last_backup: Backup, network: Security) -> Vec<Finding> {
+    let mut found: Vec<_> = cluster.nodes.iter().filter_map(|node| member(cluster, node)).collect();
+    found.extend(cluster.alarms.iter().map(|(node, text)| alarm(*node, text)));
+    found.extend(links(cluster));
+    found.extend(spare(cluster));
+    found.extend(distance(cluster));
+    found.extend(far_leader(cluster));
+    found.extend(cluster.nodes.iter().filter_map(sync));
+    found.extend(versions(cluster));
+    found.extend(settings(cluster));
+    found.extend(reports(cluster).filter_map(|report| disk(cluster, report)));
+    found.extend(backup(last_backup));
+    found.extend(security(network));
+    found.extend(unchecked(cluster));
+    found.sort_by_key(|finding| finding.level);
+    found
+}
+
+fn finding(
+    level: Level,
+    check: &'static str,
+    what: impl Into<String>,
+    help: impl Into<String>,
+) -> Finding {
+    Finding { level, check, what: what.into(), help: help.into() }
+}
+
+fn member(cluster: &Cluster, node: &Member) -> Option<Finding> {
+    let help = match node.state {
+        State::Sound => return None,
+        // Without a quorum no node is ready.
+        State::NotReady if cluster.leader.is_none() => return None,
+        State::NotReady => remedies::not_ready(node),
+        State::Silent if node.answers_caller => remedies::link(node),
+        State::Silent => remedies::silent(node, cluster.leader.is_some()),
+    };
+    Some(finding(Problem, "member", cluster.trouble(node), help))
+}
+
+fn alarm(node: u64, text: &str) -> Finding {
+    let name = node_name(node);
+    finding(Problem, "alarm", format!("alarm {name}: {text}"), remedies::alarm(&name, text))
+}
+
+/// Failing links that no silent member explains.
+fn links(cluster: &Cluster) -> impl Iterator<Item = Finding> {
+    let answers = |id| cluster.node(id).filter(|node| node.state != State::Silent);
+    cluster.links().filter(|(_, link)| link.failing).filter_map(move |(from, link)| {
+        let (from, to) = (answers(from)?, answers(link.node_id)?);
+        let since = human(Duration::from_millis(link.since_ms));
+        let what =
+            format!("{} cannot reach {} for {since}: {}", from.name, to.name, link.last_error);
+        Some(finding(Warning, "link", what, remedies::link(to)))
+    })
+}
+
+fn spare(cluster: &Cluster) -> Option<Finding> {
+    let voters = cluster.voters().count();
+    let what = format!("with {}, one failure stops writes", counted(voters, "voter"));
+    (1..3).contains(&voters).then(|| finding(Warning, "spare", what, remedies::SPARE))
+}
+
+fn distance(cluster: &Cluster) -> Option<Finding> {
+    let measured = |(from, link)| Some((round_trip(link)?, from, link.node_id));
+    let (longest, from, to) = cluster.links().filter_map(measured).max()?;
+    let what = format!("{} is {} away from {}", node_name(to), fine(longest), node_name(from));
+    if longest > FAR_MAX {
+        let what = format!("{what}; Holdfast supports round trips of up to 300 ms");
+        return Some(finding(Warning, "distance", what, remedies::TOO_FAR));
+    }
+    let help = format!(
+        "give leases and locks at least {}, or {} to outlast the death of a leader",
+        human(longest * LEASE_TRIPS),
+        human(FAIL_OVER_FIXED + longest * FAIL_OVER_TRIPS)
+    );
+    (longest > NEAR_MAX).then(|| finding(Note, "distance", what, help))
+}
+
+/// A leader that is much farther from a majority than another voter would be.
+fn far_leader(cluster: &Cluster) -> Option<Finding> {
+    let can_vote = |id| cluster.node(id).is_some_and(|n| n.voter && n.state == State::Sound);
+    let to_majority = |id: u64| {
+        let links = cluster.links().filter(|(from, link)| *from == id && can_vote(link.node_id));
+        let mut trips: Vec<Duration> = links.filter_map(|(_, link)| round_trip(link)).collect();
+        trips.push(Duration::ZERO);
+        trips.sort_unstable();
+        trips.get(cluster.quorum() - 1).copied()
+    };
+    let (leader, now) = (cluster.leader?, to_majority(cluster.leader?)?);
+    let voters = cluster.voters().filter_map(|node| node.id).filter(|id| can_vote(*id));
+    let (best, heir) = voters.filter_map(|id| Some((to_majority(id)?, id))).min()?;
+    let (leader, heir) = (node_name(leader), node_name(heir));
+    let what = format!(
+        "each write waits {} for a majority while {leader} leads; under {heir} it would wait {}",
+        fine(now),
+        fine(best)
+    );
+    (now > best + NEAR_MAX)
+        .then(|| finding(Warning, "leader", what, format!("holdfast members lead {heir}")))
+}
+
+fn sync(node: &Member) -> Option<Finding> {
+    let took = node.sync_time().filter(|took| *took > SYNC_MAX)?;
+    let what = format!("a sync of the log takes {} on {}", fine(took), node.name);
+    Some(finding(Warning, "sync", what, remedies::SLOW_DISK))
+}
+
+fn versions(cluster: &Cluster) -> Option<Finding> {
+    let versions =
+        cluster.nodes.iter().filter_map(|node| Some((node.version.as_deref()?, node.name.clone())));
+    let what = format!("the nodes run different releases: {}", differing(versions)?);
+    Some(finding(Warning, "version", what, remedies::VERSIONS))
+}
+
+fn settings(cluster: &Cluster) -> Vec<Finding> {
+    let mut values: BTreeMap<&str, Vec<(&str, String)>> = BTreeMap::new();
+    for report in reports(cluster) {
+        for (name, value) in &report.settings {
+            values.entry(name).or_default().push((value, node_name(report.node_id)));
+        }
+    }
+    let unsynced = values.remove("unsafe-no-sync").unwrap_or_default().into_iter();
+    let unsynced = unsynced.filter(|(value, _)| *value == "true").map(|(_, node)| {
+        let what = format!("{node} runs with --unsafe-no-sync: a power cut loses its writes");
+        finding(Warning, "settings", what, "restart it without that flag")
+    });
+    let differs = |(name, values): (&str, Vec<_>)| {
+        let what = format!("--{name} differs: {}", differing(values.into_iter())?);
+        Some(finding(Warning, "settings", what, remedies::SETTINGS))
+    };
+    unsynced.chain(values.into_iter().filter_map(differs)).collect()
+}
+
+/// "50 on n1 and n2; 200 on n3", or `None` if all nodes have the same value.
+fn differing<'a>(values: impl Iterator<Item = (&'a str, String)>) -> Option<String> {
+    let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    values.for_each(|(value, node)| nodes.entry(value).or_default().push(node));
+    let parts = nodes.iter().map(|(value, nodes)| format!("{value} on {}", listed(nodes, "and")));
+    (nodes.len() > 1).then(|| parts.collect::<Vec<_>>().join("; "))
+}
+
+/// A disk that would be full before the quota is. A node holds the state twice while it receives a snapshot.
+fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
+    let leader = reports(cluster).find(|report| Some(report.node_id) == cluster.leader);
+    let quota = leader.unwrap_or(report).quota_bytes;
+    let growth = quota.saturating_mul(2).saturating_sub(report.state_bytes);
+    let needed = growth.saturating_add(report.disk_floor_bytes);
+    let free = report.disk_free_bytes.filter(|free| *free < needed)?;
+    let what = format!(
+        "{} has {} of disk space free, and needs {} for a full quota of {}",
+        node_name(report.node_id),
+        size(free),
+        size(needed),
+        size(quota)
+    );
+    Some(finding(Warning, "disk", what, remedies::SMALL_DISK))
+}
+
+fn backup(backup: Backup) -> Option<Finding> {
+    let what = match backup {
+        Backup::Age(age) if age <= BACKUP_AGE_MAX => return None,
+        Backup::Age(age) => format!("the last backup is {} old", human(age)),
+        Backup::Never => "the cluster knows of no backup".to_owned(),
+        Backup::Unknown => {
+            let help = "run holdfast doctor again; nodes of an older release cannot tell it";
+            return Some(finding(Note, "backup", "the age of the last backup is unknown", help));
+        }
+    };
+    Some(finding(Warning, "backup", what, remedies::BACKUP))
+}
+
+fn security(security: Security) -> Option<Finding> {
+    let what = "the network is insecure: no TLS and no credentials";
+    (security == Security::Insecure)
+        .then(|| finding(Warning, "security", what, "see holdfast help trust secure"))
+}
+
+/// Members that work, and send no report.
+fn unchecked(cluster: &Cluster) -> Option<Finding> {
+    let nodes = cluster.nodes.iter().filter(|n| n.state == State::Sound && n.report.is_none());
+    let names: Vec<String> = nodes.map(|node| node.name.clone()).collect();
+    let what =
+        format!("the links, disk and settings of {} were not checked", listed(&names, "and"));
+    let help = "releases before 0.3 do not report them; upgrade all nodes";
+    (!names.is_empty()).then(|| finding(Note, "version", what, help))
+}
+
+fn reports(cluster: &Cluster) -> impl Iterator<Item = &NodeReport> {
+    cluster.nodes.iter().flat_map(|node| &node.report)
+}

@@ -1,0 +1,142 @@
+//! The verdict and its causes, in words.
+
+use std::collections::BTreeSet;
+
+use holdfast_proto::v1::Verdict;
+
+use super::{Cluster, Member, State};
+use crate::monitoring::words::{can_fail, counted, human, listed, node_name};
+
+const CANNOT_WRITE: &str = "the cluster cannot commit writes";
+
+/// Why a cluster has no quorum.
+#[derive(Debug)]
+pub struct Outage {
+    /// What fails.
+    pub what: &'static str,
+    /// Which voters answer, and which do not.
+    pub cause: String,
+    /// The remedy.
+    pub help: String,
+}
+
+impl Cluster {
+    /// "Healthy. One more node can fail."
+    pub fn headline(&self) -> String {
+        let spare = can_fail(self.can_lose, " more");
+        match self.verdict {
+            Verdict::Healthy => format!("Healthy. {spare}"),
+            Verdict::Degraded => format!("Degraded: {}. {spare}", self.troubles()),
+            Verdict::NoQuorum | Verdict::Unspecified => "No quorum.".to_owned(),
+        }
+    }
+
+    /// What makes it degraded, in a few words.
+    pub fn troubles(&self) -> String {
+        let of_node = |node: &Member| match node.state {
+            State::Sound => None,
+            State::NotReady => Some(format!("{} not ready", node.name)),
+            State::Silent => Some(unreachable(node)),
+        };
+        let mut troubles: Vec<String> = self.nodes.iter().filter_map(of_node).collect();
+        if self.broken_links > 0 {
+            troubles.push(counted(self.broken_links, "broken link"));
+        }
+        if !self.alarms.is_empty() {
+            troubles.push(counted(self.alarms.len(), "alarm"));
+        }
+        troubles.join(", ")
+    }
+
+    /// What is wrong with a member that is not sound, and who says so.
+    pub fn trouble(&self, node: &Member) -> String {
+        let name = &node.name;
+        let what = match (node.state, self.judge, self.leader) {
+            (State::Sound | State::NotReady, _, _) => format!("{name} is not ready"),
+            (State::Silent, None, _) => format!("{name} does not answer here"),
+            (State::Silent, Some(judge), leader) => {
+                let who = leader.map_or_else(|| node_name(judge), |_| "the leader".to_owned());
+                let here = if node.answers_caller { ", which answers here" } else { "" };
+                format!("{who} cannot reach {name}{here}")
+            }
+        };
+        match &node.problem {
+            Some(cause) => format!("{what}: {cause}"),
+            None => what,
+        }
+    }
+
+    /// Why there is no quorum; `None` if no voter is known.
+    ///
+    /// `doubt` says why the missing voters may have a quorum that the caller cannot see. The help then does not
+    /// mention lost disks, which leads to `recover`.
+    pub fn outage(&self, doubt: Option<String>) -> Option<Outage> {
+        self.moved().or_else(|| (self.voters().count() > 0).then(|| self.no_quorum(doubt)))
+    }
+
+    /// Nodes on moved directories wait, and say for what.
+    fn moved(&self) -> Option<Outage> {
+        let reports = self.nodes.iter().flat_map(|node| &node.report);
+        let waits: BTreeSet<&str> =
+            reports.filter_map(|report| report.not_ready.strip_prefix("moved: ")).collect();
+        let help = "start all voters, the copies with --moved, and at new addresses with --join HOST:PORT \
+                    of another one. To go back, stop the copies, then start the originals. If disks are \
+                    lost: holdfast help no-quorum";
+        (!waits.is_empty()).then(|| Outage {
+            what: "the cluster cannot commit writes while it is moved",
+            cause: Vec::from_iter(waits).join("; "),
+            help: help.to_owned(),
+        })
+    }
+
+    fn no_quorum(&self, doubt: Option<String>) -> Outage {
+        let runs = |node: &&Member| node.answers_caller || node.state != State::Silent;
+        let (running, missing): (Vec<_>, Vec<_>) = self.voters().partition(runs);
+        let names = |nodes: &[&Member]| nodes.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
+        let (running_names, missing_names) = (names(&running), names(&missing));
+        let verb = if running.len() == 1 { "answers" } else { "answer" };
+        let (count, who) = (self.voters().count(), running_names.join(", "));
+        let cause = format!("{} of {count} voters {verb} ({who})", running.len());
+        if running.len() >= self.quorum() {
+            let mut help = "look again in a second; holdfast doctor shows the links between the \
+                            nodes. Stale reads work with --local."
+                .to_owned();
+            if !missing.is_empty() {
+                help += &format!(
+                    " If this lasts, bring back {}: an unfinished change of the members also needs a \
+                     majority of the voters before it.",
+                    listed(&missing_names, "and")
+                );
+            }
+            let why =
+                "none of them leads, so an election is under way or they cannot reach each other";
+            return Outage { what: CANNOT_WRITE, cause: format!("{cause}; {why}"), help };
+        }
+        let away: Vec<String> = missing.iter().map(|node| unreachable(node)).collect();
+        let whom = match self.quorum() - running.len() {
+            1 => listed(&missing_names, "or"),
+            all if all == missing.len() => listed(&missing_names, "and"),
+            some => format!("{some} of {}", listed(&missing_names, "and")),
+        };
+        let help = match doubt {
+            Some(doubt) => format!(
+                "{doubt}: run holdfast status where the other nodes can be reached. If they are \
+                 down, bring back {whom}. Stale reads work with --local."
+            ),
+            None => format!(
+                "bring back {whom}. Stale reads work with --local. If disks are lost: holdfast help \
+                 no-quorum"
+            ),
+        };
+        Outage { what: CANNOT_WRITE, cause: format!("{cause}; {}", away.join(", ")), help }
+    }
+}
+
+/// "n2 unreachable 31 s", without the time if no node tells it.
+fn unreachable(node: &Member) -> String {
+    let what = if node.answers_caller { "cut off" } else { "unreachable" };
+    match node.silent {
+        Some(silent) => format!("{} {what} {}", node.name, human(silent)),
+        None => format!("{} {what}", node.name),
+    }
+}

@@ -1,0 +1,249 @@
+//! Finds the fail-overs of masters in the changes of an entry.
+//!
+//! The model: the step that frees change sources also writes their old master's row, and the step that grants one
+//! writes the row of the new master. All times come from the entries, so every node and every replay finds the same.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_machine::{Applied, Change, Fault, Reply, State, changesources, masters, values};
+use holdfast_proto::peer::event::What;
+use holdfast_proto::peer::{Event, FailOver, TakeOver};
+
+use super::list::{self, KEPT_MAX};
+use crate::monitoring::plugin::{MASTER_CLASS, MasterReport, STATUS_KEY};
+
+/// Grants of one master's sources are one event while they follow each other within this time.
+pub(super) const PAUSE_MS_MAX: u64 = 5000;
+/// How many new owners an event names.
+pub(super) const HEIRS_MAX: usize = 5;
+/// How many free change sources are remembered, in about 8 MB: those of several of the largest masters.
+const FREED_MAX: usize = 65_536;
+/// The plug-in stores a take-over within a second or two. An older one is only written again with other news.
+const RECORDED_MS_MAX: u64 = 10_000;
+
+/// The change sources that wait for a new owner, and the latest events of masters.
+#[derive(Default)]
+pub(super) struct Moves {
+    /// By namespace and id.
+    freed: BTreeMap<(String, i64), Arc<Loss>>,
+    /// The least recently changed first; at most [`KEPT_MAX`] of each kind.
+    latest: Vec<Event>,
+    has_news: bool,
+}
+
+/// How a master lost change sources.
+struct Loss {
+    master: String,
+    is_planned: bool,
+    since_unix_ms: u64,
+}
+
+pub(super) fn is_of_source(change: &Change) -> bool {
+    changesources::is_event(&change.key)
+}
+
+/// Whether a key ends with the name under which the plug-in stores a master's status.
+pub(super) fn may_be_status(change: &Change) -> bool {
+    change.key.strip_suffix(&[0, 0]).is_some_and(|key| key.ends_with(STATUS_KEY.as_bytes()))
+}
+
+impl Moves {
+    pub(super) fn note(
+        &mut self,
+        applied: &Applied,
+        state: &State,
+        wall_ms: u64,
+    ) -> Result<(), Fault> {
+        for step in applied.changes.chunk_by(|a, b| a.revision == b.revision) {
+            let row = step.iter().find(|change| masters::is_event(&change.key));
+            let Some(holdfast_machine::Event::Master(master)) =
+                row.map_or(Ok(None), Change::event)?
+            else {
+                continue;
+            };
+            let mut loss = None;
+            for change in step.iter().filter(|change| is_of_source(change) && !change.is_new) {
+                let Some(holdfast_machine::Event::ChangeSource(source)) = change.event()? else {
+                    continue;
+                };
+                let key = (source.namespace, source.id);
+                if source.owner.is_none() {
+                    let loss = match &loss {
+                        Some(loss) => loss,
+                        None => {
+                            let is_planned = is_planned(applied, change.revision);
+                            &*loss.insert(Loss::of(&master, is_planned, state, wall_ms)?)
+                        }
+                    };
+                    self.free(key, Arc::clone(loss));
+                } else if let Some(loss) = self.freed.remove(&key)
+                    && loss.master != master.name
+                {
+                    self.grant(&loss, &master, source.name, change.revision, wall_ms);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn add(&mut self, event: Event) {
+        let is_alike = |other: &Event| list::kind(other) == list::kind(&event);
+        if self.latest.iter().any(|other| list::is_same(other, &event)) {
+            return;
+        }
+        if self.latest.iter().filter(|other| is_alike(other)).count() == KEPT_MAX
+            && let Some(oldest) = self.latest.iter().position(is_alike)
+        {
+            self.latest.remove(oldest);
+        }
+        self.latest.push(event);
+        self.has_news = true;
+    }
+
+    /// The latest events, if any has changed since the last call.
+    pub(super) fn news(&mut self) -> Vec<Event> {
+        if std::mem::take(&mut self.has_news) { self.latest.clone() } else { Vec::new() }
+    }
+
+    pub(super) fn forget_freed(&mut self) {
+        self.freed.clear();
+    }
+
+    fn free(&mut self, source: (String, i64), loss: Arc<Loss>) {
+        if self.freed.len() == FREED_MAX {
+            // Most of them were given up for good. Failures stay, unless they alone take half of the room.
+            self.freed.retain(|_, loss| !loss.is_planned);
+            if self.freed.len() > FREED_MAX / 2 {
+                self.freed.clear();
+            }
+        }
+        self.freed.insert(source, loss);
+    }
+
+    fn grant(&mut self, loss: &Loss, to: &masters::Event, name: String, revision: u64, at: u64) {
+        let continues = |event: &Event| {
+            matches!(&event.what, Some(What::FailOver(moved))
+                if moved.from == loss.master && moved.planned == loss.is_planned)
+                && event.namespace == to.namespace
+                && at.saturating_sub(event.at_unix_ms) <= PAUSE_MS_MAX
+        };
+        let mut event = match self.latest.iter().rposition(continues) {
+            Some(index) => self.latest.remove(index),
+            None => {
+                let begun = FailOver {
+                    from: loss.master.clone(),
+                    planned: loss.is_planned,
+                    first_source: name,
+                    first_revision: revision,
+                    ..FailOver::default()
+                };
+                let what = Some(What::FailOver(begun));
+                Event { at_unix_ms: at, namespace: to.namespace.clone(), what }
+            }
+        };
+        if let Some(What::FailOver(moved)) = &mut event.what {
+            (event.at_unix_ms, moved.last_revision) = (at, revision);
+            moved.sources += 1;
+            moved.took_ms = moved.took_ms.max(at.saturating_sub(loss.since_unix_ms));
+            match (moved.to.contains(&to.name), moved.to.len()) {
+                (true, _) => {}
+                (false, HEIRS_MAX) => moved.to_others = true,
+                (false, _) => moved.to.push(to.name.clone()),
+            }
+        }
+        self.add(event);
+    }
+}
+
+impl Loss {
+    fn of(
+        master: &masters::Event,
+        is_planned: bool,
+        state: &State,
+        wall_ms: u64,
+    ) -> Result<Arc<Loss>, Fault> {
+        let renewed_ms =
+            if is_planned { None } else { last_renewal_ms(state, &master.namespace, master.id)? };
+        let since_unix_ms = renewed_ms.unwrap_or(wall_ms);
+        Ok(Arc::new(Loss { master: master.name.clone(), is_planned, since_unix_ms }))
+    }
+}
+
+/// Whether the step of a revision was a command to give change sources up.
+fn is_planned(applied: &Applied, revision: u64) -> bool {
+    use changesources::Reply::{Released, Unset};
+    use masters::Reply::{Changed, Closed};
+    // Later responses of this revision are of requests that changed nothing.
+    applied.responses.iter().find(|response| response.revision == revision).is_some_and(
+        |response| {
+            matches!(
+                response.outcome,
+                Ok(Reply::ChangeSources(Released(true) | Unset)
+                    | Reply::Masters(Closed { .. } | Changed(_)))
+            )
+        },
+    )
+}
+
+/// When a master renewed the lease that has ended; `None` if it has a lease.
+fn last_renewal_ms(state: &State, namespace: &str, master: i64) -> Result<Option<u64>, Fault> {
+    let master = masters::get(state, namespace, master)?;
+    Ok(master.filter(|master| master.lease.is_none()).map(|master| master.last_active_ms))
+}
+
+/// The take-over in a change, if that stores the status of one of Buildbot's masters.
+pub(super) fn take_over(
+    change: &Change,
+    state: &State,
+    wall_ms: impl Fn() -> u64,
+) -> Result<Option<Event>, Fault> {
+    let Some(holdfast_machine::Event::State(values::Event::Put { namespace, object, name, value })) =
+        change.event()?
+    else {
+        return Ok(None);
+    };
+    let found = values::list_objects(state, &namespace, object - 1, 1)?.items.pop();
+    let Some(by) = found.filter(|found| found.class_name == MASTER_CLASS && name == STATUS_KEY)
+    else {
+        return Ok(None);
+    };
+    let by = MasterReport::new(by.name, None, 0).with_records(None, Some(&value));
+    let Some(record) = by.takeover().cloned() else { return Ok(None) };
+    let wall_ms = wall_ms();
+    let is_new = wall_ms.abs_diff(record.at_unix_ms) <= RECORDED_MS_MAX;
+    let renewed_ms = match masters::find(state, &namespace, &record.from)? {
+        Some(from) if is_new => last_renewal_ms(state, &namespace, from)?,
+        Some(_) | None => None,
+    };
+    let taken = TakeOver {
+        from: record.from,
+        by: by.name,
+        builds: record.what == "builds",
+        took_ms: renewed_ms.map(|renewed_ms| wall_ms.saturating_sub(renewed_ms)),
+        recorded_unix_ms: record.at_unix_ms,
+    };
+    let at_unix_ms = if is_new { wall_ms } else { record.at_unix_ms.min(wall_ms) };
+    Ok(Some(Event { at_unix_ms, namespace, what: Some(What::TakeOver(taken)) }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_sources_are_bounded_and_failures_are_forgotten_last() {
+        let mut moves = Moves::default();
+        let mut free = |first: usize, count: usize, is_planned| {
+            let loss = Arc::new(Loss { master: String::new(), is_planned, since_unix_ms: 0 });
+            for id in (0..).skip(first).take(count) {
+                moves.free((String::new(), id), Arc::clone(&loss));
+            }
+            moves.freed.len()
+        };
+        free(0, 1, false);
+        assert_eq!(free(1, FREED_MAX - 1, true), FREED_MAX);
+        assert_eq!(free(FREED_MAX, 1, false), 2);
+        assert_eq!(free(FREED_MAX + 1, FREED_MAX - 1, false), 1);
+    }
+}

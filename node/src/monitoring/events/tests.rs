@@ -1,0 +1,292 @@
+//! The events that entries leave, and how the lists of several nodes merge. // H3
+
+use holdfast_machine::{
+    Command, Entry, LogPosition, Origin, Payload, Reply, Request, changesources, sessions, values,
+};
+use holdfast_proto::peer::{Election, FailOver, TakeOver};
+
+use super::list::KEPT_MAX;
+use super::masters::{HEIRS_MAX, PAUSE_MS_MAX};
+use super::*;
+use crate::monitoring::plugin::{MASTER_CLASS, STATUS_KEY};
+
+/// The wall clock when the cluster clock is 0.
+const EPOCH: u64 = 1_000_000;
+const SHORT_MS: u64 = 2000;
+const LONG_MS: u64 = 600_000;
+
+/// A state with a session, and the entries that made it.
+struct Log {
+    state: State,
+    events: Events,
+    entries: Vec<Entry>,
+    now_ms: u64,
+    seq: u64,
+}
+
+fn apply(state: &mut State, entry: &Entry, events: &Events) -> Applied {
+    let index = state.header().applied.map_or(0, |at| at.index + 1);
+    let applied = state.apply(LogPosition { term: 1, index }, Payload::Batch(entry)).unwrap();
+    events.note_entry(&applied, state, || entry.wall_ms).unwrap();
+    applied
+}
+
+fn namespace() -> String {
+    "ci".to_owned()
+}
+
+impl Log {
+    fn new() -> Log {
+        let (state, events) = (State::new(), Events::default());
+        let mut log = Log { state, events, entries: Vec::new(), now_ms: 0, seq: 0 };
+        let command = Command::Session(sessions::Command::Open { idle_ms: LONG_MS });
+        log.append(vec![Request { origin: None, command }]);
+        log
+    }
+
+    fn append(&mut self, requests: Vec<Request>) -> Applied {
+        self.entries.push(Entry { clock_ms: self.now_ms, wall_ms: EPOCH + self.now_ms, requests });
+        apply(&mut self.state, self.entries.last().unwrap(), &self.events)
+    }
+
+    fn tick(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.append(Vec::new());
+    }
+
+    fn run(&mut self, command: Command) -> Reply {
+        self.seq += 1;
+        let origin =
+            Origin { session: 1, seq: self.seq, first_incomplete: self.seq, resent: false };
+        let mut applied = self.append(vec![Request { origin: Some(origin), command }]);
+        applied.responses.remove(0).outcome.unwrap()
+    }
+
+    /// Opens a lease.
+    fn master(&mut self, name: &str, ttl_ms: u64) -> u64 {
+        let (namespace, name, instance) = (namespace(), name.to_owned(), [0; 32]);
+        let open = holdfast_machine::masters::Command::OpenLease {
+            namespace,
+            name,
+            instance,
+            ttl_ms,
+            grace_ms: 0,
+        };
+        self.run(Command::Masters(open));
+        self.state.header().revision
+    }
+
+    /// Lets these leases own and await a change source, and returns its id.
+    fn source(&mut self, name: &str, leases: &[u64]) -> i64 {
+        let find = changesources::Command::FindId { namespace: namespace(), name: name.to_owned() };
+        let Reply::ChangeSources(changesources::Reply::Id(changesource)) =
+            self.run(Command::ChangeSources(find))
+        else {
+            panic!("no id")
+        };
+        for lease in leases.iter().copied() {
+            let wait =
+                changesources::Command::Await { namespace: namespace(), changesource, lease };
+            self.run(Command::ChangeSources(wait));
+        }
+        changesource
+    }
+
+    fn unset(&mut self, changesource: i64) {
+        let unset = changesources::Command::SetMaster {
+            namespace: namespace(),
+            changesource,
+            master: None,
+        };
+        self.run(Command::ChangeSources(unset));
+    }
+
+    fn store(&mut self, class: &str, value: &str) {
+        let (name, class_name) = ("b".to_owned(), class.to_owned());
+        self.run(Command::State(values::Command::GetObjectId {
+            namespace: namespace(),
+            name,
+            class_name,
+        }));
+        let object = values::object_id(&self.state, "ci", "b", class).unwrap().unwrap();
+        self.run(Command::State(values::Command::Set {
+            namespace: namespace(),
+            object,
+            name: STATUS_KEY.to_owned(),
+            value: value.as_bytes().into(),
+            if_revision: None,
+            fence: None,
+            noted_revision: None,
+        }));
+    }
+
+    /// The fail-overs, oldest first.
+    fn told(&self) -> Vec<String> {
+        let tell = |event: Event| {
+            let Some(What::FailOver(moved)) = event.what else { panic!("{event:?}") };
+            let FailOver { from, to, sources, took_ms, .. } = moved;
+            let how = if moved.planned { "gave" } else { "lost" };
+            let (to, others) = (to.join(","), if moved.to_others { ",…" } else { "" });
+            format!(
+                "{}: {from} {how} {sources} to {to}{others} in {took_ms}",
+                event.at_unix_ms - EPOCH
+            )
+        };
+        self.events.all().0.into_iter().rev().map(tell).collect()
+    }
+
+    /// The events of a node that applies the log again, and whose stored state has the first entries.
+    fn replayed(&self, stored: usize) -> Vec<Event> {
+        let (mut state, before, after) = (State::new(), Events::default(), Events::default());
+        for (index, entry) in self.entries.iter().enumerate() {
+            apply(&mut state, entry, if index < stored { &before } else { &after });
+        }
+        after.all().0
+    }
+}
+
+#[test]
+fn a_lapsed_master_is_one_event_from_its_last_renewal_to_the_last_grant() {
+    let mut log = Log::new();
+    let (a, b) = (log.master("a", SHORT_MS), log.master("b", LONG_MS));
+    for source in 0..300 {
+        log.source(&source.to_string(), &[a, b]);
+    }
+    log.now_ms = 500;
+    let renew = holdfast_machine::masters::Command::KeepAlive { namespace: namespace(), lease: a };
+    log.run(Command::Masters(renew));
+    log.tick(2500);
+    let (half, _) = log.events.all();
+    assert_eq!(log.told(), ["2500: a lost 256 to b in 2000"], "an entry grants no more");
+    log.tick(2502);
+    assert_eq!(log.told(), ["2502: a lost 300 to b in 2002"]);
+
+    let whole = log.events.all();
+    for other in [half, log.replayed(0), log.replayed(log.entries.len() - 1)] {
+        log.events.merge(other);
+        assert_eq!(log.events.all(), whole);
+    }
+    assert_eq!(log.replayed(0), whole.0);
+}
+
+#[test]
+fn commands_hand_over_and_a_new_start_is_a_failure() {
+    let mut log = Log::new();
+    let [a, b, c] = ["a", "b", "c"].map(|name| log.master(name, LONG_MS));
+    let sources = ["one", "two", "three"].map(|name| log.source(name, &[a, b, c]));
+    for (source, now_ms) in sources.into_iter().zip([0, PAUSE_MS_MAX, 2 * PAUSE_MS_MAX + 1]) {
+        log.now_ms = now_ms;
+        log.unset(source);
+    }
+    log.now_ms = 20_000;
+    let close = holdfast_machine::masters::Command::CloseLease { namespace: namespace(), lease: b };
+    log.run(Command::Masters(close));
+    log.now_ms = 30_000;
+    let c = log.master("c", LONG_MS);
+    log.now_ms = 30_400;
+    log.source("one", &[c]);
+    log.source("two", &[a]);
+    let expected = [
+        "5000: a gave 2 to b in 0",
+        "10001: a gave 1 to b in 0",
+        "20000: b gave 3 to c in 0",
+        "30400: c lost 1 to a in 400",
+    ];
+    assert_eq!(log.told(), expected);
+}
+
+#[test]
+fn an_event_names_only_the_first_heirs() {
+    let mut log = Log::new();
+    let a = log.master("a", LONG_MS);
+    for heir in 0..=HEIRS_MAX {
+        let lease = log.master(&heir.to_string(), LONG_MS);
+        let source = log.source(&heir.to_string(), &[a, lease]);
+        assert!(log.told().iter().all(|told| !told.contains('…')));
+        log.unset(source);
+    }
+    assert_eq!(log.told(), ["0: a gave 6 to 0,1,2,3,4,… in 0"]);
+}
+
+#[test]
+fn a_take_over_in_a_shared_database_is_noted_once_and_outlasts_its_record() {
+    let mut log = Log::new();
+    log.master("a", SHORT_MS);
+    log.tick(6400);
+    let record = r#"{"takeover": {"from": "a", "at": 1006, "what": "claims"}}"#;
+    log.store("Other", record);
+    assert_eq!(log.events.all().0, []);
+    log.store(MASTER_CLASS, record);
+    let first = log.events.all();
+    let (from, by) = ("a".to_owned(), "b".to_owned());
+    let taken =
+        TakeOver { from, by, builds: false, took_ms: Some(6400), recorded_unix_ms: EPOCH + 6000 };
+    let what = Some(What::TakeOver(taken));
+    assert_eq!(first.0, [Event { at_unix_ms: EPOCH + 6400, namespace: namespace(), what }]);
+
+    log.now_ms = 60_000;
+    log.store(MASTER_CLASS, &format!("{record} "));
+    let late = log.replayed(log.entries.len() - 1);
+    assert_eq!(late[0].at_unix_ms, EPOCH + 6000);
+    log.events.merge(late);
+    log.store(MASTER_CLASS, "not JSON");
+    assert_eq!(log.events.all(), first);
+}
+
+fn event(at_unix_ms: u64, namespace: &str, what: What) -> Event {
+    Event { at_unix_ms, namespace: namespace.to_owned(), what: Some(what) }
+}
+
+#[test]
+fn the_records_of_several_nodes_make_one_event_each_in_any_order() {
+    let elected = |at, leaderless_ms, measured_by_leader| {
+        event(
+            at,
+            "",
+            What::Election(Election { term: 2, leader_id: 1, leaderless_ms, measured_by_leader }),
+        )
+    };
+    let n3 = Presence { node_id: 3, ..Presence::default() };
+    let [silent, back] = [What::Silent(n3), What::Back(n3)];
+    let best = [
+        event(40, "", silent.clone()),
+        event(30, "", back.clone()),
+        event(20, "", silent.clone()),
+        event(10, "", What::Joined(3)),
+        elected(3, Some(9), true),
+    ];
+    let worse = [
+        event(31, "", back),
+        event(21, "", silent),
+        event(11, "", What::Joined(3)),
+        elected(2, Some(8), false),
+        elected(1, None, true),
+        Event::default(),
+    ];
+    for (first, second) in [(&best[..], &worse[..]), (&worse, &best)] {
+        let events = Events::default();
+        events.merge(first.to_vec());
+        events.merge(second.to_vec());
+        assert_eq!(events.all().0, best);
+    }
+}
+
+#[test]
+fn a_flood_pushes_out_only_events_of_its_own_kind_and_namespace() {
+    let moved = |at, namespace, planned| {
+        let moved =
+            FailOver { planned, first_revision: at, last_revision: at, ..FailOver::default() };
+        event(at, namespace, What::FailOver(moved))
+    };
+    let (events, kept) = (Events::default(), KEPT_MAX as u64);
+    let quiet = [moved(3, "quiet", true), moved(2, "loud", false), event(1, "", What::Left(3))];
+    events.merge(quiet.to_vec());
+    events.merge((11..10 + kept).map(|at| moved(at, "loud", true)).collect());
+    let (full, version) = events.all();
+    assert_eq!(full.len(), KEPT_MAX + 2);
+    events.merge(vec![moved(100, "loud", true)]);
+    let (after, _) = events.all();
+    assert_eq!((after.len(), &after[KEPT_MAX - 1..]), (KEPT_MAX + 2, &quiet[..]));
+    events.merge(full);
+    assert_eq!(events.all(), (after, version + 1), "an event that was dropped is no news");
+}

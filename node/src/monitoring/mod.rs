@@ -1,0 +1,9 @@
+//! What operators are told: alarms, recent events, findings, and the reports of Buildbot masters.
+
+pub(crate) mod alarm;
+#[cfg(not(feature = "sim"))]
+pub mod diagnosis;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod events;
+pub mod plugin;
+pub mod words;

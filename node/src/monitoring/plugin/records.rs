@@ -1,0 +1,209 @@
+//! The JSON values that the plug-in stores, as `python/holdfast/buildbot` writes them.
+//!
+//! Any client can write these values, and a later plug-in may add to them. Parsing therefore never fails: a field
+//! that is missing or has the wrong type counts as absent, and the other fields still count.
+
+use std::time::Duration;
+
+use holdfast_machine::limits::NAME_BYTES_MAX;
+use serde_json::Value;
+
+use crate::monitoring::words::millis;
+
+/// The class of the object that is named after a master.
+pub const MASTER_CLASS: &str = "holdfast.buildbot.Master";
+/// Its key for the reason why the master owns nothing.
+pub const IDLE_KEY: &str = "idle";
+/// Its key for the layout, the lists and the last take-over.
+pub const STATUS_KEY: &str = "status";
+/// The class of the object that is named after a change source.
+pub const POLL_CLASS: &str = "holdfast.buildbot.Poll";
+/// Its key for the [`Poll`].
+pub const POLL_KEY: &str = "poll";
+
+/// The plug-in cuts its lists of names at this length.
+pub const NAMES_MAX: usize = 1000;
+
+/// Where a master keeps its claims.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// In a database that it shares with other masters.
+    Shared,
+    /// In the cluster; it has its own database.
+    Separate,
+    /// The record is malformed, or names a layout of a later release.
+    Unknown,
+}
+
+/// What a master says about itself. The lists are true only while it has a lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Status {
+    /// Where it keeps its claims.
+    pub(super) layout: Layout,
+    /// The active schedulers.
+    pub(super) schedulers: Option<Vec<String>>,
+    /// The active change sources of the shared layout.
+    pub(super) change_sources: Option<Vec<String>>,
+    /// Its last take-over.
+    pub(crate) takeover: Option<Takeover>,
+}
+
+/// The last time that a master took over from another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Takeover {
+    /// The master that was silent.
+    pub from: String,
+    /// By the heir's wall clock.
+    pub at_unix_ms: u64,
+    /// `claims` or `builds`.
+    pub what: String,
+}
+
+/// The state of a change source's polls.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Poll {
+    /// The master that wrote the record.
+    pub master: Option<String>,
+    /// The end of the last finished poll, by any master.
+    pub finished_unix_ms: Option<u64>,
+    /// The start of a poll that has run longer than `limit`.
+    pub overdue_since_unix_ms: Option<u64>,
+    /// How long a poll may run.
+    pub limit: Option<Duration>,
+    /// The revision that wrote the record.
+    pub revision: u64,
+}
+
+impl Layout {
+    /// As text and JSON spell it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Shared => "shared",
+            Self::Separate => "separate",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl Status {
+    pub(crate) fn parse(stored: &[u8]) -> Self {
+        let record: Value = serde_json::from_slice(stored).unwrap_or_default();
+        Self {
+            layout: match record["layout"].as_str() {
+                Some("shared") => Layout::Shared,
+                Some("separate") => Layout::Separate,
+                Some(_) | None => Layout::Unknown,
+            },
+            schedulers: names(&record["schedulers"]),
+            change_sources: names(&record["change_sources"]),
+            takeover: Takeover::parse(&record["takeover"]),
+        }
+    }
+}
+
+impl Takeover {
+    fn parse(record: &Value) -> Option<Self> {
+        Some(Self {
+            from: name(&record["from"])?,
+            at_unix_ms: millis(seconds(&record["at"])?),
+            what: name(&record["what"])?,
+        })
+    }
+}
+
+impl Poll {
+    /// `None` if the value is not a JSON object.
+    pub fn parse(stored: &[u8], revision: u64) -> Option<Self> {
+        let record = serde_json::from_slice(stored).ok().filter(Value::is_object)?;
+        Some(Self {
+            master: name(&record["master"]),
+            finished_unix_ms: seconds(&record["finished_at"]).map(millis),
+            overdue_since_unix_ms: seconds(&record["overdue_since"]).map(millis),
+            limit: seconds(&record["limit"]),
+            revision,
+        })
+    }
+}
+
+/// Why a master is idle. The plug-in stores a JSON string; anything else is shown as it is.
+pub(super) fn reason(stored: &[u8]) -> String {
+    match serde_json::from_slice(stored) {
+        Ok(Value::String(text)) => text,
+        Ok(_) | Err(_) => String::from_utf8_lossy(stored).into_owned(),
+    }
+}
+
+fn names(value: &Value) -> Option<Vec<String>> {
+    Some(value.as_array()?.iter().filter_map(name).collect())
+}
+
+/// A text beyond the limit for names names nothing, and a lookup of it would be refused.
+fn name(value: &Value) -> Option<String> {
+    value.as_str().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len())).map(str::to_owned)
+}
+
+fn seconds(value: &Value) -> Option<Duration> {
+    Duration::try_from_secs_f64(value.as_f64()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    //! What is read from values that are well formed, and from all others.
+    use super::*;
+    use serde_json::json;
+
+    fn poll(stored: &[u8]) -> Option<Poll> {
+        Poll::parse(stored, 4)
+    }
+
+    #[test]
+    fn a_reason_is_text_whatever_is_stored() {
+        assert_eq!(reason(br#""uses the database""#), "uses the database");
+        assert_eq!(reason(b"7"), "7");
+        assert_eq!(reason(b"\xff"), "\u{fffd}");
+    }
+
+    #[test]
+    fn values_that_are_not_objects_say_nothing() {
+        let unknown = Status {
+            layout: Layout::Unknown,
+            schedulers: None,
+            change_sources: None,
+            takeover: None,
+        };
+        let deep = "[".repeat(10_000);
+        for stored in [&b""[..], b"\xff", b"null", b"7", b"[1]", b"{\"layout\"", deep.as_bytes()] {
+            assert_eq!(Status::parse(stored), unknown);
+            assert_eq!(poll(stored), None);
+        }
+    }
+
+    #[test]
+    fn a_bad_field_of_a_status_spoils_no_other() {
+        let longest = "n".repeat(NAME_BYTES_MAX);
+        let stored = json!({
+            "layout": "shared",
+            "schedulers": "all",
+            "change_sources": ["git", 7, "", format!("{longest}n"), longest],
+            "takeover": { "from": "a", "at": "yesterday", "what": "claims" },
+            "later": true,
+        });
+        let status = Status::parse(stored.to_string().as_bytes());
+        assert_eq!(status.layout, Layout::Shared);
+        assert_eq!(status.change_sources, Some(vec!["git".to_owned(), longest]));
+        assert_eq!((status.schedulers, status.takeover), (None, None));
+    }
+
+    #[test]
+    fn times_may_have_fractions_and_must_be_in_range() {
+        let stored = br#"{"master":"a","finished_at":-1,"overdue_since":12.5,"limit":1e300}"#;
+        let expected = Poll {
+            master: Some("a".to_owned()),
+            finished_unix_ms: None,
+            overdue_since_unix_ms: Some(12_500),
+            limit: None,
+            revision: 4,
+        };
+        assert_eq!(poll(stored), Some(expected));
+    }
+}

@@ -1,0 +1,66 @@
+//! The plug-in's reports in words.
+//!
+//! `now` is the viewer's wall clock, as the time since 1970; the stored times are those of the masters' wall clocks.
+
+use std::time::Duration;
+
+use super::{MasterReport, NAMES_MAX, SourceReport};
+use crate::monitoring::words::{ago, human};
+
+/// Overdue polls with a warning each. An outage of the network makes all polls hang, for one reason.
+pub const WARNINGS_MAX: usize = 5;
+
+/// What to do about an overdue poll, in two lines.
+pub const OVERDUE_HELP: [&str; 2] = [
+    "on that master, end the command that hangs (such as git), or restart the master.",
+    "A first clone may only need more time. With poll_limit set in master.cfg, another master takes over.",
+];
+
+/// A poll that holds its change source up.
+#[derive(Debug)]
+pub struct Overdue<'a> {
+    /// The change source.
+    pub source: &'a str,
+    /// The master that polls.
+    pub master: &'a str,
+    /// "12 min (limit 10 min)"
+    pub running: String,
+}
+
+/// The overdue polls, oldest first.
+pub fn overdue<'a>(
+    sources: impl IntoIterator<Item = &'a SourceReport>,
+    now: Duration,
+) -> Vec<Overdue<'a>> {
+    let mut overdue: Vec<_> = sources
+        .into_iter()
+        .filter_map(|s| Some((s.overdue_since_unix_ms()?, s.name.as_str(), s.poll.as_ref()?)))
+        .collect();
+    overdue.sort_by_key(|(since, ..)| *since);
+    let described = overdue.into_iter().map(|(since, source, poll)| {
+        // It has run for the limit at least, even if the master's clock is ahead of ours.
+        let age = now.saturating_sub(Duration::from_millis(since));
+        let running = human(age.max(poll.limit.unwrap_or_default()));
+        let limit = poll.limit.map(|l| format!(" (limit {})", human(l))).unwrap_or_default();
+        let master = poll.master.as_deref().unwrap_or_default();
+        Overdue { source, master, running: running + &limit }
+    });
+    described.collect()
+}
+
+/// "12 s ago" or "never"; `None` if the plug-in has stored no poll.
+pub fn last_poll(source: &SourceReport, now: Duration) -> Option<String> {
+    let finished = source.poll.as_ref()?.finished_unix_ms;
+    Some(finished.map_or_else(|| "never".to_owned(), |ms| ago(ms, now)))
+}
+
+/// How many change sources a master runs, in either layout.
+pub fn owns(report: &MasterReport) -> String {
+    let shared = report.change_sources().filter(|names| !names.is_empty());
+    shared.map_or_else(|| report.claims.to_string(), count)
+}
+
+/// The length of a list, which the plug-in may have cut.
+pub fn count(names: &[String]) -> String {
+    format!("{}{}", names.len(), if names.len() >= NAMES_MAX { "+" } else { "" })
+}

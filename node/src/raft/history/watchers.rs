@@ -1,0 +1,296 @@
+//! The open watches of a node by their filters, so that a change wakes only the watches that it concerns.
+//!
+//! The model: an event has a namespace, a kind, an id and a name. A filter names the first two, one id or all,
+//! and a prefix of the name. Each watcher records the first revision that it has yet to read; it skips all
+//! revisions before that one, even if the history has forgotten them.
+//!
+//! Invariant: a watcher is marked for every event that passes one of its filters.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use holdfast_machine::{Event, objects, values};
+use tokio::sync::Notify;
+
+/// The mark of a watcher that has read everything.
+const NOTHING_UNREAD: u64 = u64::MAX;
+
+/// What an event is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    /// The id is the object's, the name the value's.
+    State,
+    Master,
+    ChangeSource,
+    StoredObject,
+    /// The name is the key; there is no id.
+    Variable,
+    /// The id is that of the lease that got the lock.
+    Lock,
+}
+
+/// Selects events. The order of the fields keeps filters together that differ only in their names.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Filter {
+    pub(crate) namespace: Arc<str>,
+    pub(crate) kind: Kind,
+    /// 0: all.
+    pub(crate) id: u64,
+    /// A prefix of the name; for a lock, its whole name. Empty: all.
+    pub(crate) name: Vec<u8>,
+}
+
+/// One watch.
+#[derive(Debug)]
+pub(crate) struct Watcher {
+    number: u64,
+    filters: Vec<Filter>,
+    /// No unread revision before this one has an event that passes. The history's lock orders all accesses.
+    unread: AtomicU64,
+    wake: Notify,
+}
+
+/// All watchers of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Watchers {
+    by_filter: BTreeMap<Filter, BTreeMap<u64, Arc<Watcher>>>,
+    count: usize,
+    last_number: u64,
+}
+
+/// Watchers that have something new to read.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct Marked(Vec<Arc<Watcher>>);
+
+impl Kind {
+    pub(crate) const ALL: [Kind; 6] = [
+        Kind::State,
+        Kind::Master,
+        Kind::ChangeSource,
+        Kind::StoredObject,
+        Kind::Variable,
+        Kind::Lock,
+    ];
+}
+
+impl Filter {
+    /// Selects all events of a kind.
+    pub(crate) fn all(namespace: &Arc<str>, kind: Kind) -> Filter {
+        Filter { namespace: Arc::clone(namespace), kind, id: 0, name: Vec::new() }
+    }
+
+    fn passes(&self, event: &Event) -> bool {
+        let (kind, id, name) = subject(event);
+        let is_whole = kind == Kind::Lock && !self.name.is_empty();
+        kind == self.kind
+            && (self.id == 0 || self.id == id)
+            && if is_whole { name == self.name } else { name.starts_with(&self.name) }
+            && event.namespace() == &*self.namespace
+    }
+}
+
+impl Watcher {
+    /// Whether an event passes any of its filters.
+    pub(crate) fn passes(&self, event: &Event) -> bool {
+        self.filters.iter().any(|filter| filter.passes(event))
+    }
+
+    /// Waits until it may have something to read. A wake-up that came before the call counts.
+    pub(crate) async fn woken(&self) {
+        self.wake.notified().await;
+    }
+
+    /// The first revision that it has yet to read; `None` if no revision so far concerns it.
+    pub(crate) fn unread(&self) -> Option<u64> {
+        Some(self.unread.load(Ordering::Relaxed)).filter(|unread| *unread != NOTHING_UNREAD)
+    }
+
+    pub(crate) fn set_unread(&self, revision: Option<u64>) {
+        self.unread.store(revision.unwrap_or(NOTHING_UNREAD), Ordering::Relaxed);
+    }
+}
+
+impl Watchers {
+    /// Adds a watcher that has yet to read everything from a revision on.
+    pub(crate) fn add(&mut self, filters: Vec<Filter>, unread: u64) -> Arc<Watcher> {
+        self.last_number += 1;
+        self.count += 1;
+        let (number, unread) = (self.last_number, AtomicU64::new(unread));
+        let watcher = Arc::new(Watcher { number, filters, unread, wake: Notify::new() });
+        for filter in &watcher.filters {
+            self.by_filter.entry(filter.clone()).or_default().insert(number, Arc::clone(&watcher));
+        }
+        watcher
+    }
+
+    pub(crate) fn remove(&mut self, watcher: &Watcher) {
+        self.count -= 1;
+        for filter in &watcher.filters {
+            if let Some(watchers) = self.by_filter.get_mut(filter) {
+                watchers.remove(&watcher.number);
+                if watchers.is_empty() {
+                    self.by_filter.remove(filter);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Marks a revision as unread for all watchers.
+    pub(crate) fn mark_all(&self, revision: u64, marked: &mut Marked) {
+        for watcher in self.by_filter.values().flat_map(BTreeMap::values) {
+            marked.mark(watcher, revision);
+        }
+    }
+
+    /// Marks the revision of an event as unread for the watchers that the event concerns.
+    pub(crate) fn mark(&self, event: &Event, revision: u64, marked: &mut Marked) {
+        let (kind, id, name) = subject(event);
+        let mut key = Filter::all(&Arc::from(event.namespace()), kind);
+        for id in std::iter::once(0).chain((id != 0).then_some(id)) {
+            key.id = id;
+            name.clone_into(&mut key.name);
+            // Prefixes sort before the name. Each filter on the way down tells how long the next one can be.
+            while let Some((filter, watchers)) = self.by_filter.range(..=&key).next_back()
+                && (filter.kind, filter.id, &filter.namespace) == (kind, id, &key.namespace)
+            {
+                let common = filter.name.iter().zip(&key.name).take_while(|(a, b)| a == b).count();
+                if common < filter.name.len() {
+                    key.name.truncate(common);
+                    continue;
+                }
+                if filter.passes(event) {
+                    watchers.values().for_each(|watcher| marked.mark(watcher, revision));
+                }
+                let Some(shorter) = common.checked_sub(1) else { break };
+                key.name.truncate(shorter);
+            }
+        }
+    }
+}
+
+impl Marked {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Wakes them.
+    pub(crate) fn wake(self) {
+        self.0.iter().for_each(|watcher| watcher.wake.notify_one());
+    }
+
+    fn mark(&mut self, watcher: &Arc<Watcher>, revision: u64) {
+        // A watcher with an earlier mark reads on without a wake-up.
+        if watcher.unread.fetch_min(revision, Ordering::Relaxed) == NOTHING_UNREAD {
+            self.0.push(Arc::clone(watcher));
+        }
+    }
+}
+
+/// The kind, id and name of an event.
+fn subject(event: &Event) -> (Kind, u64, &[u8]) {
+    match event {
+        Event::State(values::Event::ObjectCreated { object, .. }) => {
+            (Kind::State, object.cast_unsigned(), &[])
+        }
+        Event::State(
+            values::Event::Put { object, name, .. }
+            | values::Event::Deleted { object, name, .. }
+            | values::Event::CreatorChanged { object, name, .. },
+        ) => (Kind::State, object.cast_unsigned(), name.as_bytes()),
+        Event::Master(event) => (Kind::Master, event.id.cast_unsigned(), &[]),
+        Event::ChangeSource(event) => (Kind::ChangeSource, event.id.cast_unsigned(), &[]),
+        Event::StoredObject(
+            objects::Event::Saved { id, .. } | objects::Event::Removed { id, .. },
+        ) => (Kind::StoredObject, *id, &[]),
+        Event::Variable(event) => (Kind::Variable, 0, &event.key),
+        Event::Lock(event) => {
+            (Kind::Lock, event.holder.map_or(0, |(lease, _)| lease), event.name.as_bytes())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Which watchers an event wakes.
+
+    use holdfast_machine::{locks, stm};
+
+    use super::*;
+
+    fn filter(namespace: &str, kind: Kind, id: u64, name: &str) -> Filter {
+        Filter { namespace: namespace.into(), kind, id, name: name.into() }
+    }
+
+    fn add(watchers: &mut Watchers, filter: Filter) -> Arc<Watcher> {
+        watchers.add(vec![filter], NOTHING_UNREAD)
+    }
+
+    /// The numbers of the watchers that an event wakes, which then have read it.
+    fn woken(watchers: &Watchers, event: &Event) -> Vec<u64> {
+        let mut marked = Marked::default();
+        watchers.mark(event, 7, &mut marked);
+        marked.0.iter().for_each(|watcher| watcher.set_unread(None));
+        let mut numbers: Vec<u64> = marked.0.iter().map(|watcher| watcher.number).collect();
+        numbers.sort_unstable();
+        numbers
+    }
+
+    fn lock(name: &str, lease: Option<u64>) -> Event {
+        let (namespace, name) = ("a".to_owned(), name.to_owned());
+        Event::Lock(locks::Event { namespace, name, slot: 0, holder: lease.map(|id| (id, 7)) })
+    }
+
+    // L1: every grant woke every waiter.
+    #[test]
+    fn a_grant_wakes_one_of_a_thousand_waiters() {
+        let mut watchers = Watchers::default();
+        for lease in 1..=1000 {
+            add(&mut watchers, filter("a", Kind::Lock, lease, "job"));
+        }
+        let observer = add(&mut watchers, filter("a", Kind::Lock, 0, "job"));
+        assert_eq!(woken(&watchers, &lock("job", Some(500))), [500, observer.number]);
+        assert_eq!(woken(&watchers, &lock("job", None)), [observer.number]);
+        assert_eq!(woken(&watchers, &lock("job-2", Some(500))), [0; 0], "its name is no prefix");
+    }
+
+    // W1
+    #[test]
+    fn an_event_wakes_exactly_the_watchers_that_it_passes() {
+        let names = ["", "a", "aa", "aab", "ab", "abb", "b", "ba", "bb"];
+        let (mut filters, mut events) = (Vec::new(), Vec::new());
+        for (namespace, name) in ["a", "b"].into_iter().flat_map(|ns| names.map(|n| (ns, n))) {
+            for kind in Kind::ALL {
+                filters.extend([0, 1, 2].map(|id| filter(namespace, kind, id, name)));
+            }
+            events.extend([lock(name, None), lock(name, Some(2))]);
+            let (namespace, name) = (namespace.to_owned(), name.to_owned());
+            let key = name.clone().into_bytes();
+            events.push(Event::Variable(stm::Event {
+                namespace: namespace.clone(),
+                key,
+                version: 1,
+            }));
+            events.push(Event::State(values::Event::Deleted { namespace, object: 1, name }));
+        }
+        // All filters, and then ever fewer, so that the search meets gaps.
+        for step in [1, 5, 7, 11, 13] {
+            let mut watchers = Watchers::default();
+            let chosen = filters.iter().step_by(step).cloned();
+            let all: Vec<_> = chosen.map(|filter| add(&mut watchers, filter)).collect();
+            for event in &events {
+                let passed = all.iter().filter(|watcher| watcher.passes(event));
+                let passed: Vec<u64> = passed.map(|watcher| watcher.number).collect();
+                assert!(step > 1 || !passed.is_empty());
+                assert_eq!(woken(&watchers, event), passed, "{event:?}");
+            }
+            all.iter().for_each(|watcher| watchers.remove(watcher));
+            assert!(watchers.count() == 0 && watchers.by_filter.is_empty());
+        }
+    }
+}

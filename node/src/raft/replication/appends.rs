@@ -1,0 +1,187 @@
+//! A leader's stream of appends to one node, whatever carries it.
+//!
+//! Invariants:
+//! - The transport reads a bounded channel, never openraft's own stream. hyper polls a request's body even after its
+//!   response was dropped, and openraft shares the state of that stream with the next one.
+//! - Answers come in the order of the appends, and each counts for the time at which its append was sent.
+//! - An inconsistent append is neither sent nor accepted.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use holdfast_proto::peer;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use tokio::sync::mpsc;
+
+use crate::raft::convert;
+use crate::raft::network::Way;
+use crate::raft::roster::Roster;
+use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::raft::types::{LogId, TypeConfig};
+use crate::runtime::{self, Instant};
+
+pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
+pub(crate) type Answer = StreamAppendResult<TypeConfig>;
+/// What a transport gives back for a channel of appends. It connects when it is first polled.
+pub(crate) type Answers = BoxStream<'static, Result<Answer, String>>;
+
+/// How long a node that could not be reached is not dialled again by the same sender. Shorter than the shortest
+/// election timeout, so that a node that comes back hears its leader before it stands.
+pub(crate) const REDIAL_AFTER: Duration = Duration::from_millis(100);
+/// How long a near node may answer nothing before the stream is given up. An entry of 9 MiB with its sync takes a
+/// fraction of it.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// A new connection, the node's call back to the leader, and TCP's slow start for a large entry.
+const SILENCE_TRIPS: u32 = 2 * DIAL_TRIPS + 10;
+
+/// An append that Raft's rules do not allow.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Inconsistent {
+    #[error("entry {found} stands where entry {expected} belongs")]
+    Gap { expected: u64, found: u64 },
+    #[error("it is of term {term}, but names a commit of term {commit}")]
+    LaterCommit { term: u64, commit: u64 },
+}
+
+/// Checks what openraft 0.10.0-alpha.37 does not. The stream of an ended term can pick up the commit index of the
+/// next one, and a follower would then apply entries that the next term has replaced.
+pub(crate) fn check(append: &Append) -> Result<(), Inconsistent> {
+    let term = append.vote.leader_id.term;
+    if let Some(commit) = append.leader_commit.filter(|commit| commit.leader_id.term > term) {
+        return Err(Inconsistent::LaterCommit { term, commit: commit.leader_id.term });
+    }
+    let first = append.prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
+    let mut indexes = (first..=u64::MAX).zip(append.entries.iter().map(|entry| entry.log_id.index));
+    match indexes.find(|(expected, found)| expected != found) {
+        Some((expected, found)) => Err(Inconsistent::Gap { expected, found }),
+        None => Ok(()),
+    }
+}
+
+/// Another member, and a connection to it.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) id: u64,
+    pub(crate) way: Way,
+    pub(crate) roster: Arc<Roster>,
+}
+
+/// An open stream. Dropping it closes the channel, which ends the transport's side.
+pub(crate) struct Appends {
+    target: Target,
+    requests: mpsc::Sender<Append>,
+    answers: Answers,
+    /// The oldest first.
+    unanswered: VecDeque<Sent>,
+    /// The last answer, or the first append since then.
+    silent_since: Instant,
+}
+
+/// An append on its way.
+#[derive(Clone, Copy)]
+pub(crate) struct Sent {
+    term: u64,
+    at: Instant,
+    pub(crate) previous: Option<LogId>,
+}
+
+impl Appends {
+    /// `ahead`: how many appends may wait for the transport.
+    pub(crate) fn open(target: &Target, ahead: usize) -> Appends {
+        let (requests, taken) = mpsc::channel(ahead);
+        let (answers, unanswered) = (target.way.appends(taken), VecDeque::new());
+        let silent_since = runtime::now();
+        Appends { target: target.clone(), requests, answers, unanswered, silent_since }
+    }
+
+    /// Resolves when the transport can take another append. If it has ended, [`Appends::answer`] says why.
+    pub(crate) fn room(&self) -> impl Future<Output = ()> + Send + use<> {
+        let requests = self.requests.clone();
+        async move {
+            if requests.reserve().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Hands an append to the transport. Fails without [`Appends::room`].
+    pub(crate) fn send(&mut self, append: Append) -> Result<(), String> {
+        check(&append).map_err(|why| format!("an append was not sent: {why}"))?;
+        let term = append.vote.leader_id.term;
+        let sent = Sent { term, at: runtime::now(), previous: append.prev_log_id };
+        self.requests.try_send(append).map_err(|_| "the connection takes no appends")?;
+        if self.is_idle() {
+            self.silent_since = sent.at;
+        }
+        self.unanswered.push_back(sent);
+        Ok(())
+    }
+
+    /// Whether every append has been answered.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.unanswered.is_empty()
+    }
+
+    /// The next answer, with its append. After an error or a refusal the stream is of no more use. Cancel-safe.
+    pub(crate) async fn answer(&mut self) -> Result<(Sent, Answer), String> {
+        let (is_idle, Target { id, roster, .. }) = (self.is_idle(), &self.target);
+        let next = self.answers.next();
+        let next = if is_idle {
+            next.await
+        } else {
+            let patience = roster.distances.patience(*id, SILENCE_MAX, SILENCE_TRIPS);
+            let next = runtime::until(self.silent_since + patience, next).await;
+            next.ok_or_else(|| format!("no answer for {} s", patience.as_secs()))?
+        };
+        let answer = next.ok_or("the connection was closed")??;
+        let sent = self.unanswered.pop_front().ok_or("an answer came without an append")?;
+        self.silent_since = runtime::now();
+        if answer.is_ok() {
+            roster.followed.note(*id, sent.term, sent.at);
+        }
+        if let Ok(Some(last)) = answer {
+            let last = Some(convert::log_id_to_wire(last));
+            roster.note_acknowledged(*id, peer::Progress { term: sent.term, last });
+        }
+        Ok((sent, answer))
+    }
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use openraft::entry::RaftEntry as _;
+
+    use super::*;
+    use crate::raft::types::{Entry, Vote};
+
+    fn append(previous: Option<u64>, entries: &[u64]) -> Append {
+        let id = |index| LogId::new_term_index(7, index);
+        Append {
+            vote: Vote::new_committed(7, 1),
+            prev_log_id: previous.map(id),
+            leader_commit: Some(id(1)),
+            entries: entries.iter().map(|index| Entry::new_blank(id(*index))).collect(),
+        }
+    }
+
+    #[test]
+    fn entries_must_follow_the_previous_one_and_each_other() {
+        assert_eq!(check(&append(None, &[0, 1])), Ok(()));
+        assert_eq!(check(&append(Some(4), &[5, 6])), Ok(()));
+        assert_eq!(check(&append(Some(4), &[])), Ok(()));
+        let gap = |expected, found| Err(Inconsistent::Gap { expected, found });
+        assert_eq!(check(&append(None, &[1])), gap(0, 1));
+        assert_eq!(check(&append(Some(4), &[4])), gap(5, 4));
+        assert_eq!(check(&append(Some(4), &[5, 7])), gap(6, 7));
+    }
+
+    #[test]
+    fn a_commit_cannot_be_of_a_later_term_than_the_vote() {
+        let leader_commit = Some(LogId::new_term_index(8, 1));
+        let checked = check(&Append { leader_commit, ..append(Some(4), &[]) });
+        assert_eq!(checked, Err(Inconsistent::LaterCommit { term: 7, commit: 8 }));
+    }
+}

@@ -1,0 +1,133 @@
+//! Protects committed entries from a leader that lacks them.
+//!
+//! Raft elects no such leader while every voter keeps what it has stored. A disk that went back to an earlier state
+//! breaks that. openraft 0.10.0-alpha.37 then assumes that everything up to its commit index matches, so a follower
+//! would continue one history with the entries of another, or replace it by a snapshot.
+//!
+//! One comparison finds this. Terms never fall within a log, so every entry of the leader must be in order with the
+//! last committed one, and the leader cannot replicate beyond that entry without naming its index. A snapshot skips
+//! entries, so the leader first names the places at which its term changed (`terms`).
+//!
+//! Invariants:
+//! - A contradicting append never reaches openraft. The node stops, and accepts no append after it.
+//! - Nothing is recorded: the node can start again when that leader is gone.
+
+use std::cmp::Ordering;
+use std::io;
+use std::sync::OnceLock;
+
+use openraft::storage::RaftLogReader as _;
+
+use super::appends::Append;
+use crate::raft::storage::log::Log;
+use crate::raft::storage::machine::Applied;
+use crate::raft::types::{LogId, Raft};
+use crate::runtime::watch;
+
+/// What this node knows to be committed.
+pub(crate) struct Committed {
+    log: Log,
+    /// The last entry of the state at the start. The log's own mark may be older, because it has no sync of its own.
+    stored: Option<LogId>,
+    conflict: OnceLock<String>,
+    stop_reason: watch::Sender<Option<String>>,
+}
+
+impl Committed {
+    pub(crate) fn new(
+        log: Log,
+        applied: &Applied,
+        stop_reason: watch::Sender<Option<String>>,
+    ) -> Committed {
+        let stored = applied.state().header().applied;
+        let stored = stored.map(|at| LogId::new_term_index(at.term, at.index));
+        Committed { log, stored, conflict: OnceLock::new(), stop_reason }
+    }
+
+    /// How a leader has contradicted this node; `None` if none has.
+    pub(crate) fn conflict(&self) -> Option<&str> {
+        self.conflict.get().map(String::as_str)
+    }
+
+    /// Whether consensus may have this append. Stops the node if it contradicts a committed entry.
+    pub(crate) async fn allows(&self, append: &Append, raft: &Raft) -> bool {
+        if self.conflict().is_some() {
+            return false;
+        }
+        let leader = append.vote.leader_id;
+        let contradiction = match self.contradiction(append).await {
+            Ok(None) => return true,
+            Ok(Some(contradiction)) => contradiction,
+            Err(error) => {
+                tracing::warn!("refused an append of n{}: {error}", leader.voted_for);
+                return false;
+            }
+        };
+        // A deposed leader may lack committed entries, and consensus refuses it.
+        match raft.with_raft_state(|state| state.vote_ref().leader_id.term).await {
+            Ok(term) if leader.term < term => return true,
+            Ok(_) => {}
+            Err(_stopped) => return false,
+        }
+        let conflict = self.conflict.get_or_init(|| {
+            format!("n{}, the leader of term {}, {contradiction}", leader.voted_for, leader.term)
+        });
+        self.stop_reason.send_if_modified(|reason| {
+            let is_first = reason.is_none();
+            if is_first {
+                tracing::error!("stopping this node: {conflict}");
+                *reason = Some(conflict.clone());
+            }
+            is_first
+        });
+        false
+    }
+
+    async fn contradiction(&self, append: &Append) -> io::Result<Option<String>> {
+        let Some(own) = self.log.committed().max(self.stored) else { return Ok(None) };
+        let entries = append.entries.iter().map(|entry| entry.log_id);
+        let mut named = append.prev_log_id.into_iter().chain(entries).chain(append.leader_commit);
+        if let Some(theirs) = named.find(|theirs| !fit_one_log(*theirs, own)) {
+            return Ok(Some(format!(
+                "has entry {} from term {}, but this node has committed entry {} from term {}",
+                theirs.index, theirs.leader_id.term, own.index, own.leader_id.term
+            )));
+        }
+        // A node that has forgotten a term can lead it again, and give other entries the same ids.
+        let Some(first) = append.entries.first().map(|entry| entry.log_id.index) else {
+            return Ok(None);
+        };
+        let end = (own.index + 1).min(first.saturating_add(append.entries.len() as u64));
+        if first >= end {
+            return Ok(None);
+        }
+        let ours = self.log.clone().limited_get_log_entries(first, end).await?;
+        let purged = ours.first().map_or(0, |entry| entry.log_id.index);
+        let theirs = append.entries.iter().skip_while(|entry| entry.log_id.index < purged);
+        let differing = ours.iter().zip(theirs).find(|(ours, theirs)| ours != theirs);
+        Ok(differing.map(|(ours, _)| {
+            format!("has another entry {} than this node has committed", ours.log_id.index)
+        }))
+    }
+}
+
+/// Whether one log can contain both entries.
+fn fit_one_log(one: LogId, other: LogId) -> bool {
+    let terms = one.leader_id.term.cmp(&other.leader_id.term);
+    terms == Ordering::Equal || terms == one.index.cmp(&other.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_term_needs_a_higher_index() {
+        let fits = |term, index| {
+            fit_one_log(LogId::new_term_index(term, index), LogId::new_term_index(5, 20))
+        };
+        assert_eq!([fits(4, 19), fits(4, 20), fits(4, 21)], [true, false, false]);
+        assert_eq!([fits(5, 19), fits(5, 20), fits(5, 21)], [true, true, true]);
+        assert_eq!([fits(6, 19), fits(6, 20), fits(6, 21)], [false, false, true]);
+    }
+}

@@ -1,0 +1,122 @@
+//! Heartbeats to one node, on one stream that stays open.
+//!
+//! openraft waits one heartbeat interval for an answer, and dates the answer by when the heartbeat was sent. A longer
+//! round trip would look like silence. So heartbeats are sent without waiting for earlier ones, and openraft is told
+//! "answered" if any answer has arrived since it was last told.
+//!
+//! Invariant: reads do not rely on what openraft is told here. They wait for [`Followed`](crate::raft::roster::followed::Followed),
+//! where an answer counts only for the time at which its own heartbeat was sent.
+
+use std::time::Duration;
+
+use openraft::raft::StreamAppendError;
+use tokio::sync::mpsc;
+
+use super::appends::{Answer, Append, Appends, REDIAL_AFTER, Sent, Target};
+use crate::runtime::{self, Instant, watch};
+
+/// How many heartbeats wait while a connection is made: more than are due before the stream is given up.
+const AHEAD: usize = 256;
+
+/// openraft's end. The task that sends ends when this is dropped.
+pub(crate) struct Heartbeats {
+    requests: mpsc::Sender<Append>,
+    latest: watch::Receiver<Option<Latest>>,
+    /// How long a call waits for the answer to its own heartbeat.
+    own_answer_max: Duration,
+}
+
+/// The latest answer or failure.
+#[derive(Clone)]
+struct Latest {
+    outcome: Result<(Sent, Answer), String>,
+    /// Whether no later heartbeat is on its way.
+    is_last: bool,
+}
+
+impl Heartbeats {
+    pub(crate) fn start(target: Target, interval: Duration) -> Heartbeats {
+        let (requests, taken) = mpsc::channel(1);
+        let (tell, latest) = watch::channel(None);
+        runtime::spawn(run(target, taken, tell));
+        Heartbeats { requests, latest, own_answer_max: interval / 2 }
+    }
+
+    /// Sends a heartbeat, and returns an answer that openraft has not been given. Waits without a limit.
+    pub(crate) async fn beat(&mut self, request: Append) -> Result<Answer, String> {
+        const ENDED: &str = "this node is stopping";
+        let previous = request.prev_log_id;
+        let deadline = runtime::now() + self.own_answer_max;
+        let mut own = self.latest.clone();
+        own.mark_unchanged();
+        self.requests.send(request).await.map_err(|_| ENDED)?;
+        // A near node answers before the next heartbeat, however often reads ask for one.
+        let answered = async {
+            while own.changed().await.is_ok() && !own.borrow().as_ref().is_some_and(|it| it.is_last)
+            {
+            }
+        };
+        runtime::until(deadline, answered).await;
+        self.latest.changed().await.map_err(|_| ENDED)?;
+        let latest = self.latest.borrow_and_update().clone().ok_or(ENDED)?;
+        match latest.outcome? {
+            // openraft would take it for a conflict at `previous`, and so for a log that has lost entries.
+            (sent, Err(StreamAppendError::Conflict(_))) if sent.previous != previous => {
+                Err("an earlier heartbeat met a conflict".to_owned())
+            }
+            (_, answer) => Ok(answer),
+        }
+    }
+}
+
+async fn run(
+    target: Target,
+    mut requests: mpsc::Receiver<Append>,
+    tell: watch::Sender<Option<Latest>>,
+) {
+    let mut failed: Option<(Instant, String)> = None;
+    while let Some(first) = requests.recv().await {
+        let term = first.vote.leader_id.term;
+        let cause = match &failed {
+            Some((at, cause)) if at.elapsed() < REDIAL_AFTER => cause.clone(),
+            Some(_) | None => {
+                target.roster.followed.addressed(target.id, term);
+                let Err(cause) = stream(&target, first, &mut requests, &tell).await else {
+                    continue;
+                };
+                target.roster.followed.failed(target.id, term, &cause);
+                failed = Some((runtime::now(), cause.clone()));
+                cause
+            }
+        };
+        tell.send_replace(Some(Latest { outcome: Err(cause), is_last: true }));
+    }
+}
+
+/// Runs one stream until it fails, a heartbeat is refused, or openraft's end is gone.
+async fn stream(
+    target: &Target,
+    first: Append,
+    requests: &mut mpsc::Receiver<Append>,
+    tell: &watch::Sender<Option<Latest>>,
+) -> Result<(), String> {
+    let mut appends = Appends::open(target, AHEAD);
+    appends.send(first)?;
+    loop {
+        runtime::select! {
+            answered = appends.answer() => {
+                let (sent, answer) = answered?;
+                let is_refused = answer.is_err();
+                let is_last = is_refused || appends.is_idle();
+                tell.send_replace(Some(Latest { outcome: Ok((sent, answer)), is_last }));
+                if is_refused {
+                    return Ok(());
+                }
+            }
+            request = requests.recv() => match request {
+                Some(request) => appends.send(request)?,
+                None => return Ok(()),
+            },
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! What a node does with Raft's messages from others, whatever has carried them.
+
+use std::sync::Arc;
+
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _, stream};
+use openraft::errors::{Fatal, RaftError};
+use openraft::raft::{SnapshotResponse, StreamAppendError, VoteRequest, VoteResponse};
+
+use super::appends::{self, Answer, Append};
+use super::committed::Committed;
+use super::lag::Lag;
+use crate::raft::roster::Roster;
+use crate::raft::storage::machine::Applied;
+use crate::raft::types::{Raft, Snapshot, TypeConfig, Vote};
+use crate::runtime::Pace;
+
+/// Consensus has stopped.
+type Stopped = RaftError<TypeConfig>;
+
+/// The receiving side of a node's consensus.
+#[derive(Clone)]
+pub(crate) struct Inbox {
+    pub(crate) raft: Raft,
+    pub(crate) roster: Arc<Roster>,
+    pub(crate) pace: Arc<Pace>,
+    pub(crate) applied: Arc<Applied>,
+    pub(crate) lag: Arc<Lag>,
+    pub(crate) committed: Arc<Committed>,
+}
+
+impl Inbox {
+    /// Answers a stream of appends in order. An inconsistent append ends it, and the leader opens another.
+    pub(crate) fn append(
+        &self,
+        requests: impl Stream<Item = Append> + Send + 'static,
+    ) -> BoxStream<'static, Result<Answer, Fatal<TypeConfig>>> {
+        let begin = (requests.boxed(), self.clone());
+        let admitted = stream::unfold(begin, |(mut requests, inbox)| async move {
+            let request = requests.next().await?;
+            let is_admitted = inbox.admits(&request).await;
+            is_admitted.then_some((request, (requests, inbox)))
+        });
+        self.raft.stream_append(admitted.fuse().boxed()).boxed()
+    }
+
+    pub(crate) async fn pre_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Stopped> {
+        let (candidate, term) = (request.vote.leader_id.voted_for, request.vote.leader_id.term);
+        let response = self.raft.pre_vote(request).await?;
+        if response.vote_granted && candidate < self.roster.own().node_id {
+            self.roster.candidacy.yields(candidate, term);
+        }
+        Ok(response)
+    }
+
+    pub(crate) async fn vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Stopped> {
+        let candidate = request.vote.leader_id.voted_for;
+        let response = self.raft.vote(request).await?;
+        if response.vote_granted {
+            self.roster.candidacy.await_leader(candidate);
+        }
+        Ok(response)
+    }
+
+    /// Installs a snapshot, unless the log already has its last entry: then that entry is committed instead.
+    ///
+    /// openraft 0.10.0-alpha.37 can apply log entries while a snapshot waits in its queue. If they go beyond the
+    /// snapshot, installing it would take the state back. That needs a log that already has the snapshot's entries.
+    pub(crate) async fn install(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<SnapshotResponse<TypeConfig>, Stopped> {
+        let last = snapshot.meta.last_log_id;
+        let probe = Append { vote, prev_log_id: last, leader_commit: last, entries: Vec::new() };
+        if !self.committed.allows(&probe, &self.raft).await {
+            return Err(Fatal::Stopped.into());
+        }
+        let answer = self.raft.stream_append(stream::iter([probe]).boxed()).boxed().next().await;
+        match answer.ok_or(Fatal::Stopped)?? {
+            Ok(_) => Ok(SnapshotResponse::new(vote)),
+            Err(StreamAppendError::HigherVote(higher)) => Ok(SnapshotResponse::new(higher)),
+            Err(StreamAppendError::Conflict(_)) => {
+                Ok(self.raft.install_full_snapshot(vote, snapshot).await?)
+            }
+        }
+    }
+
+    /// Notes who leads and what is committed; false if the append is inconsistent, or contradicts a committed entry.
+    async fn admits(&self, request: &Append) -> bool {
+        let leader = request.vote.leader_id;
+        if let Err(why) = appends::check(request) {
+            tracing::warn!("refused an append of n{}: {why}", leader.voted_for);
+            return false;
+        }
+        if !self.committed.allows(request, &self.raft).await {
+            return false;
+        }
+        self.pace.heard();
+        self.pace.heard_leader(leader.term, leader.voted_for);
+        self.roster.candidacy.await_leader(leader.voted_for);
+        self.lag
+            .heard(request.leader_commit.map_or(0, |commit| commit.index), self.applied.index());
+        true
+    }
+}
+
+#[cfg(test)]
+#[cfg(not(feature = "sim"))]
+mod tests {
+    use openraft::async_runtime::WatchReceiver as _;
+    use openraft::entry::RaftEntry as _;
+
+    use super::*;
+    use crate::raft::network::{Dialer, Peers};
+    use crate::raft::replication::outbox::Factory;
+    use crate::raft::storage::image::Image;
+    use crate::raft::storage::log::Log;
+    use crate::raft::storage::machine::{StateMachine, apply_entry, snapshot_meta};
+    use crate::raft::types::{Batch, Entry, LogId};
+    use crate::security::{Security, certificates};
+    use crate::store::{DataDir, LogStore, Network, StateStore, TrustFile};
+
+    /// A node that is in no membership, and so sends nothing.
+    async fn follower(path: &std::path::Path) -> (Inbox, StateStore) {
+        let dir = DataDir::open(path, Arc::new(|fault| panic!("{fault}"))).unwrap();
+        let ((store, rows), (log, start)) =
+            (StateStore::open(&dir).unwrap(), LogStore::open(&dir, 0).unwrap());
+        let machine = StateMachine::new(store.clone(), rows).unwrap();
+        let (key, members) = (certificates::new_key(), Default::default());
+        let trust = TrustFile { network: Network::Loopback, key, owes_admin: false, members };
+        let security = Arc::new(Security::new(trust, None, false).unwrap());
+        let peers =
+            Peers::new(Roster::new(Default::default(), dir), Dialer { security, source: None });
+        let (roster, applied) = (Arc::clone(peers.roster()), machine.applied());
+        let pace = Pace::new(Default::default(), Default::default());
+        let counters = Arc::default();
+        let log = Log::new(log, start).unwrap();
+        let stop_reason = crate::runtime::watch::channel(None).0;
+        let committed = Arc::new(Committed::new(log.clone(), &applied, stop_reason));
+        let factory = Factory { log: log.clone(), peers, counters, pace: Arc::clone(&pace) };
+        let raft = Raft::new(2, Arc::default(), factory, log, machine).await.unwrap();
+        (Inbox { raft, roster, pace, applied, lag: Arc::default(), committed }, store)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn entries_in_the_log_are_never_replaced_by_a_snapshot_and_a_gap_is_refused() {
+        let temp = tempfile::tempdir().unwrap();
+        let (inbox, store) = follower(temp.path()).await;
+        let vote = Vote::new_committed(1, 1);
+        let entries: Vec<_> =
+            (0..5).map(|index| Entry::new_blank(LogId::new_term_index(1, index))).collect();
+        let append = async |entries: &[Entry]| {
+            let request =
+                Append { vote, prev_log_id: None, leader_commit: None, entries: entries.to_vec() };
+            inbox.append(stream::iter([request])).count().await
+        };
+        assert_eq!(append(&entries[1..]).await, 0, "the stream ends without an answer");
+        assert_eq!(append(&entries).await, 1);
+
+        let (mut state, pin) = inbox.applied.pinned();
+        entries[..3].iter().for_each(|entry| drop(apply_entry(&mut state, entry).unwrap()));
+        let meta = snapshot_meta(&state).unwrap();
+        let snapshot = Snapshot { meta, snapshot: Image::kept(state, store, pin) };
+        assert_eq!(inbox.install(vote, snapshot).await.unwrap().vote, vote);
+        let wait = inbox.raft.wait(None);
+        wait.applied_index(Some(2), "the snapshot's entries are committed").await.unwrap();
+        assert_eq!(inbox.raft.metrics().borrow_watched().snapshot, None);
+        inbox.raft.shutdown().await.unwrap();
+    }
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId::new_term_index(term, index)
+    }
+
+    fn led(term: u64, previous: Option<LogId>, entries: Vec<Entry>) -> Append {
+        let vote = Vote::new_committed(term, 1);
+        Append { vote, prev_log_id: previous, leader_commit: None, entries }
+    }
+
+    async fn answers(inbox: &Inbox, append: Append) -> Vec<Answer> {
+        inbox.append(stream::iter([append])).map(Result::unwrap).collect().await
+    }
+
+    /// A follower with the entries 0 to 6 of term 3, of which it has applied those up to 4.
+    async fn committed_to_4(path: &std::path::Path) -> (Inbox, StateStore) {
+        let (inbox, store) = follower(path).await;
+        let entries = (0..7).map(|index| Entry::new_blank(id(3, index))).collect();
+        answers(&inbox, Append { leader_commit: Some(id(3, 4)), ..led(3, None, entries) }).await;
+        inbox.raft.wait(None).applied_index(Some(4), "they are committed").await.unwrap();
+        (inbox, store)
+    }
+
+    // N12
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_that_contradicts_a_committed_entry_changes_nothing() {
+        let other = Entry::new_normal(id(3, 4), Batch(bytes::Bytes::from_static(b"other")));
+        let contradictions = [
+            led(5, Some(id(5, 4)), vec![]),
+            led(5, Some(id(2, 9)), vec![]),
+            led(5, Some(id(3, 3)), vec![Entry::new_blank(id(5, 4))]),
+            Append { leader_commit: Some(id(4, 2)), ..led(5, None, vec![]) },
+            led(3, Some(id(3, 2)), vec![Entry::new_blank(id(3, 3)), other]),
+        ];
+        for append in contradictions {
+            let temp = tempfile::tempdir().unwrap();
+            let (inbox, _store) = committed_to_4(temp.path()).await;
+            assert_eq!(answers(&inbox, append.clone()).await, [], "{append}");
+            assert!(inbox.committed.conflict().is_some(), "{append}");
+            assert_eq!(answers(&inbox, led(3, Some(id(3, 6)), vec![])).await, []);
+            let state =
+                inbox.raft.with_raft_state(|it| (*it.vote_ref(), it.log_ids.last().copied()));
+            assert_eq!(state.await.unwrap(), (Vote::new_committed(3, 1), Some(id(3, 6))));
+            inbox.raft.shutdown().await.unwrap();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn deposed_leaders_and_uncommitted_entries_are_no_conflict_but_a_snapshot_can_be() {
+        let temp = tempfile::tempdir().unwrap();
+        let (inbox, store) = committed_to_4(temp.path()).await;
+        let deposed = answers(&inbox, led(2, Some(id(2, 9)), vec![])).await;
+        assert!(matches!(deposed[..], [Err(StreamAppendError::HigherVote(_))]), "{deposed:?}");
+        let entries = vec![Entry::new_blank(id(3, 4)), Entry::new_blank(id(5, 5))];
+        assert_eq!(answers(&inbox, led(5, Some(id(3, 3)), entries)).await, [Ok(Some(id(5, 5)))]);
+        assert_eq!(inbox.committed.conflict(), None);
+
+        let (mut state, pin) = (holdfast_machine::State::new(), inbox.applied.pinned().1);
+        apply_entry(&mut state, &Entry::new_blank(id(5, 0))).unwrap();
+        let meta = snapshot_meta(&state).unwrap();
+        let snapshot = Snapshot { meta, snapshot: Image::kept(state, store, pin) };
+        inbox.install(Vote::new_committed(5, 1), snapshot).await.unwrap_err();
+        assert!(inbox.committed.conflict().is_some());
+        inbox.raft.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_stored_state_counts_as_committed_when_the_log_has_no_mark() {
+        let temp = tempfile::tempdir().unwrap();
+        let (inbox, _store) = committed_to_4(&temp.path().join("applied")).await;
+        let dir = DataDir::open(temp.path().join("log"), Arc::new(|fault| panic!("{fault}")));
+        let (log, start) = LogStore::open(&dir.unwrap(), 0).unwrap();
+        let (stop_reason, stopped) = crate::runtime::watch::channel(None);
+        let committed = Committed::new(Log::new(log, start).unwrap(), &inbox.applied, stop_reason);
+        assert!(committed.allows(&led(5, Some(id(5, 5)), vec![]), &inbox.raft).await);
+        assert!(!committed.allows(&led(5, Some(id(5, 4)), vec![]), &inbox.raft).await);
+        let why = "n1, the leader of term 5, has entry 4 from term 5, but this node has committed \
+                   entry 4 from term 3";
+        assert_eq!(stopped.borrow().as_deref(), Some(why));
+        inbox.raft.shutdown().await.unwrap();
+    }
+}

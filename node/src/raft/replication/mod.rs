@@ -1,0 +1,11 @@
+//! Raft's messages between a leader and its followers, independent of the transport.
+
+pub(crate) mod appends;
+pub(crate) mod committed;
+mod entries;
+pub(crate) mod heartbeats;
+pub(crate) mod inbox;
+mod lag;
+pub(crate) mod notices;
+pub(crate) mod outbox;
+pub(crate) mod transfers;

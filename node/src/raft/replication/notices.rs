@@ -1,0 +1,184 @@
+//! When followers learn what is committed.
+//!
+//! openraft tells them by an append without entries whenever nothing else is to be sent: 4 of the 9
+//! messages of a lone write. The next entry says the same and more, so such a notice waits for one,
+//! unless a read at a follower waits for the notice, or the follower's watches do ([`Interest`]).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt as _, stream};
+use openraft::raft::AppendEntriesRequest;
+
+use crate::raft::types::TypeConfig;
+use crate::runtime::{self, Instant, watch};
+
+/// How long a notice waits at most: longer than a near client needs to send its next write.
+const WAIT_MAX: Duration = Duration::from_millis(1);
+/// A longer time without an entry ends a burst.
+const BURST_GAP_MAX: Duration = Duration::from_millis(10);
+/// After so many entries of a burst that concern no watch, the next one is unlikely to.
+const UNWATCHED_MAX: u32 = 32;
+
+/// What followers wait for.
+pub(crate) struct Notices(watch::Sender<Awaited>);
+
+#[derive(Default)]
+struct Awaited {
+    /// A follower waits until it knows that this index is committed.
+    index: u64,
+    /// The followers that wait for every commit.
+    watched: BTreeSet<u64>,
+}
+
+impl Default for Notices {
+    fn default() -> Notices {
+        Notices(watch::channel(Awaited::default()).0)
+    }
+}
+
+impl Notices {
+    /// Notes that a follower waits until it knows that this index is committed.
+    pub(crate) fn hurry(&self, index: u64) {
+        self.0.send_if_modified(|awaited| {
+            let is_new = index > awaited.index;
+            awaited.index = awaited.index.max(index);
+            is_new
+        });
+    }
+
+    /// Notes whether a follower has watches.
+    pub(crate) fn set_watched(&self, follower: u64, has_watches: bool) {
+        self.0.send_if_modified(|awaited| match has_watches {
+            true => awaited.watched.insert(follower),
+            false => awaited.watched.remove(&follower),
+        });
+    }
+
+    /// The appends to a follower, without the notices that a later append makes superfluous.
+    pub(crate) fn merged<S>(
+        &self,
+        follower: u64,
+        appends: S,
+    ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + use<S>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
+    {
+        let state = (appends.fuse(), self.0.subscribe(), 0);
+        stream::unfold(state, move |(mut appends, mut awaited, told)| async move {
+            let is_due = |it: &Awaited| it.index > told || it.watched.contains(&follower);
+            let mut next = appends.next().await?;
+            let deadline = runtime::now() + WAIT_MAX;
+            while next.entries.is_empty() {
+                let later = runtime::select! {
+                    later = runtime::until(deadline, appends.next()) => later.flatten(),
+                    // Its sender is gone when the node stops.
+                    _ = awaited.wait_for(is_due) => None,
+                };
+                match later {
+                    Some(later) => next = later,
+                    None => break,
+                }
+            }
+            let told = next.leader_commit.map_or(0, |commit| commit.index);
+            Some((next, (appends, awaited, told)))
+        })
+    }
+}
+
+/// Whether a follower's watches need a notice of each commit. They do not during a long burst of other writes.
+#[derive(Default)]
+pub(crate) struct Interest {
+    applied_at: Option<Instant>,
+    /// How many entries in a row of this burst concerned no watch.
+    unwatched: u32,
+}
+
+impl Interest {
+    pub(crate) fn note_applied(&mut self, now: Instant, is_watched: bool) {
+        let continues = !is_watched && self.is_in_burst(now);
+        self.unwatched = if continues { self.unwatched.saturating_add(1) } else { 0 };
+        self.applied_at = Some(now);
+    }
+
+    pub(crate) fn wants_notices(&self, now: Instant) -> bool {
+        self.unwatched < UNWATCHED_MAX || !self.is_in_burst(now)
+    }
+
+    fn is_in_burst(&self, now: Instant) -> bool {
+        self.applied_at.is_some_and(|at| now <= at + BURST_GAP_MAX)
+    }
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use futures::FutureExt as _;
+    use openraft::entry::RaftEntry as _;
+    use tokio::sync::mpsc;
+    use tokio_stream::wrappers::UnboundedReceiverStream;
+
+    use super::*;
+    use crate::raft::types::{Entry, LogId, Vote};
+
+    /// An append that says that `commit` is committed, with an entry or without.
+    fn append(commit: u64, entry: Option<u64>) -> AppendEntriesRequest<TypeConfig> {
+        let id = |index| LogId::new_term_index(1, index);
+        AppendEntriesRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            leader_commit: Some(id(commit)),
+            entries: entry.map(|index| Entry::new_blank(id(index))).into_iter().collect(),
+        }
+    }
+
+    #[test]
+    fn watches_want_notices_except_in_a_long_burst_of_other_writes() {
+        let (mut interest, now) = (Interest::default(), runtime::now());
+        (0..1000).for_each(|_| interest.note_applied(now, true));
+        for _ in 0..UNWATCHED_MAX {
+            assert!(interest.wants_notices(now));
+            interest.note_applied(now, false);
+        }
+        assert!(!interest.wants_notices(now + BURST_GAP_MAX));
+        let after_a_pause = now + 2 * BURST_GAP_MAX;
+        assert!(interest.wants_notices(after_a_pause));
+        interest.note_applied(after_a_pause, false);
+        assert!(interest.wants_notices(after_a_pause), "a new burst counts from zero");
+    }
+
+    #[tokio::test]
+    async fn notice_waits_for_the_next_entry_unless_somebody_waits_for_it() {
+        let notices = Notices::default();
+        let (send, appends) = mpsc::unbounded_channel();
+        let mut merged = Box::pin(notices.merged(2, UnboundedReceiverStream::new(appends)));
+        let send = |append| send.send(append).expect("it is open");
+        let mut next = async || {
+            let next = merged.next().await.expect("it is open");
+            (next.leader_commit.map_or(0, |commit| commit.index), next.entries.len())
+        };
+        send(append(0, Some(1)));
+        assert_eq!(next().await, (0, 1));
+        send(append(1, None));
+        send(append(1, Some(2)));
+        assert_eq!(next().await, (1, 1), "the notice went with the entry");
+
+        notices.set_watched(3, true);
+        let began = runtime::now();
+        send(append(2, None));
+        assert_eq!(next().await, (2, 0), "alone, after a while");
+        assert!(began.elapsed() >= WAIT_MAX);
+
+        notices.hurry(3);
+        send(append(3, None));
+        assert_eq!(next().now_or_never(), Some((3, 0)), "without a timer");
+
+        notices.set_watched(2, true);
+        send(append(4, None));
+        assert_eq!(next().now_or_never(), Some((4, 0)), "at once to a follower with watches");
+        notices.set_watched(2, false);
+        let began = runtime::now();
+        send(append(5, None));
+        assert_eq!(next().await, (5, 0));
+        assert!(began.elapsed() >= WAIT_MAX, "its watches have ended");
+    }
+}

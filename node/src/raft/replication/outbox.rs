@@ -1,0 +1,248 @@
+//! openraft's network: what a node sends to others, whatever carries it.
+//!
+//! Entries and snapshots each have their own connection to a node, so that a large transfer never delays a sign of
+//! life. Heartbeats and votes share the connection for small calls, which is always open.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, OptionalSend};
+
+use super::appends::{Answer, Append, Appends, Target};
+use super::entries::Replication;
+use super::heartbeats::Heartbeats;
+use super::transfers::Stage;
+use crate::raft::network::{Peers, Way};
+use crate::raft::peer::SnapshotCounters;
+use crate::raft::storage::image::Image;
+use crate::raft::storage::log::Log;
+use crate::raft::types::{LogId, Member, Snapshot, TypeConfig, Vote};
+use crate::runtime::{self, LATE_VOTE_MAX, Pace};
+
+type Failure = RPCError<TypeConfig>;
+
+/// Makes one [`Outbox`] for each node and purpose.
+#[derive(Clone)]
+pub(crate) struct Factory {
+    pub(crate) log: Log,
+    pub(crate) peers: Peers,
+    pub(crate) counters: Arc<SnapshotCounters>,
+    pub(crate) pace: Arc<Pace>,
+}
+
+/// What is sent to one node for one purpose.
+pub(crate) struct Outbox {
+    node: Factory,
+    target: u64,
+    /// For entries or snapshots; it connects when it is first used.
+    way: Way,
+    appends: Appending,
+}
+
+enum Appending {
+    Entries(Replication),
+    Heartbeats(Heartbeats),
+}
+
+impl Factory {
+    fn outbox(
+        &self,
+        id: u64,
+        member: &Member,
+        appends: impl FnOnce(Target) -> Appending,
+    ) -> Outbox {
+        let (way, roster) = (self.peers.way(id), Arc::clone(self.peers.roster()));
+        roster.add_member(id, member);
+        let appends = appends(Target { id, way: way.clone(), roster });
+        Outbox { node: self.clone(), target: id, way, appends }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Factory {
+    type Network = Outbox;
+
+    async fn new_client(&mut self, target: u64, member: &Member) -> Outbox {
+        self.outbox(target, member, |target| Appending::Entries(Replication::new(target)))
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> Outbox {
+        self.outbox(target, member, |target| {
+            let target = Target { way: self.peers.shared_way(target.id), ..target };
+            Appending::Heartbeats(Heartbeats::start(target, self.pace.heartbeat()))
+        })
+    }
+}
+
+impl Outbox {
+    fn shared(&self) -> Way {
+        self.node.peers.shared_way(self.target)
+    }
+
+    /// Names the changes of term that a snapshot hides, so that a node with another history stops before it loses it.
+    async fn name_terms(&mut self, vote: Vote, leader_commit: Option<LogId>) -> Result<(), String> {
+        let ids = self.node.log.purged_terms();
+        let roster = Arc::clone(self.node.peers.roster());
+        let target = Target { id: self.target, way: self.way.clone(), roster };
+        let mut appends = Appends::open(&target, ids.len().max(1));
+        for prev_log_id in ids.into_iter().map(Some) {
+            appends.send(Append { vote, prev_log_id, leader_commit, entries: Vec::new() })?;
+        }
+        // After the first entry that the node lacks, it has committed nothing.
+        while !appends.is_idle() && appends.answer().await?.1.is_ok() {}
+        Ok(())
+    }
+
+    async fn append(
+        &mut self,
+        requests: impl Stream<Item = Append> + Send + Unpin + 'static,
+    ) -> BoxStream<'_, Result<Answer, String>> {
+        let mut requests = match self.appends {
+            Appending::Entries(_) => {
+                self.node.peers.roster().notices.merged(self.target, requests).boxed()
+            }
+            Appending::Heartbeats(_) => requests.boxed(),
+        };
+        let Some(first) = requests.next().await else { return stream::empty().boxed() };
+        let (target, term) = (self.target, first.vote.leader_id.term);
+        if !self.node.pace.may_send(term) {
+            return stream::iter([Err("this node has handed over the lead".to_owned())]).boxed();
+        }
+        match &mut self.appends {
+            Appending::Entries(replication) => {
+                let followed = &self.node.peers.roster().followed;
+                let note = move |answer: &Result<Answer, String>| {
+                    followed.entries(target, term, answer.as_ref().err().map(String::as_str));
+                };
+                replication.send(first, requests).await.inspect(note).boxed()
+            }
+            Appending::Heartbeats(heartbeats) => {
+                self.node.pace.sent();
+                stream::iter([heartbeats.beat(first).await]).boxed()
+            }
+        }
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for Outbox {
+    type SnapshotData = Image;
+
+    async fn append_entries(
+        &mut self,
+        request: Append,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
+        let answer = self.stream_append(stream::iter([request]), option).await?.next().await;
+        Ok(answer.ok_or_else(|| unreachable("the connection was closed"))??.into())
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<Answer, Failure>>, Failure>>
+    where
+        S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
+    {
+        // Not awaited here: openraft can cancel only the stream.
+        let answers = self.append(requests).flatten_stream();
+        std::future::ready(Ok(answers.map(|answer| answer.map_err(unreachable)).boxed())).boxed()
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, Failure> {
+        self.node.peers.roster().candidacy.stands(self.target, request.vote.leader_id.term);
+        in_time(&option, self.shared().vote(request)).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, Failure> {
+        let (roster, sent) = (self.node.peers.roster(), runtime::now());
+        if !roster.candidacy.may_ask(self.target, |node, trips| roster.distances.trips(node, trips))
+        {
+            return Err(unreachable("an answer may still be on its way"));
+        }
+        let response = in_time(&option, self.shared().pre_vote(request)).await?;
+        if response.vote_granted && roster.candidacy.has_yielded_since(sent) {
+            return Err(unreachable("another node stands first"));
+        }
+        Ok(response)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let (began, target, counters) = (runtime::now(), self.target, self.node.counters.clone());
+        let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        let _under_way = counters.transfers.begin(target, index);
+        self.node.peers.roster().followed.entries(target, vote.leader_id.term, None);
+        let rows = snapshot.snapshot.state().len();
+        let announce = |stage| {
+            let is_new = counters.transfers.advance(target, vote.leader_id.term, stage);
+            if is_new {
+                counters.sent.fetch_add(1, Ordering::Relaxed);
+                tracing::info!(index, rows, "sending n{target} a snapshot");
+            }
+            is_new
+        };
+        let is_announced = announce(Stage::Asking);
+        let send = async {
+            self.name_terms(vote, snapshot.meta.last_log_id).await?;
+            if is_announced {
+                counters.transfers.advance(target, vote.leader_id.term, Stage::Sending);
+            } else {
+                announce(Stage::Sending);
+            }
+            self.way.install_snapshot(vote, snapshot).await
+        };
+        let vote = runtime::select! {
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            sent = send => sent,
+        };
+        let vote = vote.map_err(|cause| Unreachable::new(&AnyError::error(cause)))?;
+        counters.transfers.installed(target);
+        tracing::info!(index, took = ?began.elapsed(), "n{target} has installed the snapshot");
+        Ok(SnapshotResponse::new(vote))
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, Failure> {
+        in_time(&option, self.shared().transfer_leader(request)).await.map(Ok)
+    }
+}
+
+/// Waits for the answer to a call of an election, also for a late one.
+async fn in_time<T>(
+    option: &RPCOption,
+    call: impl Future<Output = Result<T, String>>,
+) -> Result<T, Failure> {
+    let patience: Duration = option.soft_ttl() + LATE_VOTE_MAX;
+    let answer = runtime::until(runtime::now() + patience, call).await;
+    answer.ok_or_else(|| unreachable("no answer in time"))?.map_err(unreachable)
+}
+
+fn unreachable(cause: impl ToString) -> Failure {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(cause)))
+}

@@ -1,0 +1,165 @@
+//! Who follows this leader, and since when that is known.
+//!
+//! A read is answered once a quorum has followed the leader after the read began. openraft's own record is not exact
+//! enough for that. It takes an answer for one to the last append that ends with the same entry (0.10.0-alpha.37,
+//! `InflightAppendQueue::drain_acked`), and [`heartbeats`](crate::raft::replication::heartbeats) gives it late answers as new ones.
+//! Here an answer counts only for the time and the term of its own append.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard};
+
+use tokio::sync::Notify;
+
+use crate::runtime::{self, Instant};
+
+/// The contact with each other node, in the latest term in which this node led.
+#[derive(Default)]
+pub(crate) struct Followed {
+    contacts: Mutex<BTreeMap<u64, Contact>>,
+    changed: Notify,
+}
+
+/// The appends of one term to one node.
+#[derive(Clone, Debug)]
+pub(crate) struct Contact {
+    term: u64,
+    /// When the newest append was sent that the node has accepted.
+    sent: Option<Instant>,
+    /// When the last answer arrived, or else when the first append was sent.
+    pub(crate) heard: Instant,
+    /// Why heartbeats have failed since then.
+    pub(crate) error: Option<String>,
+    /// Since when entries, which have their own connection, have failed while heartbeats did not, and why.
+    pub(crate) entries_error: Option<(Instant, String)>,
+}
+
+impl Followed {
+    /// Notes that the leader of a term sends appends to a node.
+    pub(crate) fn addressed(&self, node: u64, term: u64) {
+        self.update(node, term, |_| {});
+    }
+
+    /// Notes that a node has accepted an append that was sent at `sent`.
+    pub(crate) fn note(&self, node: u64, term: u64, sent: Instant) {
+        self.update(node, term, |contact| {
+            contact.sent = contact.sent.max(Some(sent));
+            (contact.heard, contact.error) = (runtime::now(), None);
+        });
+        self.changed.notify_waiters();
+    }
+
+    /// Notes that heartbeats to a node have failed.
+    pub(crate) fn failed(&self, node: u64, term: u64, cause: &str) {
+        self.update(node, term, |contact| {
+            (contact.error, contact.entries_error) = (Some(cause.to_owned()), None);
+        });
+    }
+
+    /// Notes why entries did not reach a node, or with `None` that they do.
+    pub(crate) fn entries(&self, node: u64, term: u64, error: Option<&str>) {
+        self.update(node, term, |contact| {
+            let since = || contact.entries_error.as_ref().map_or_else(runtime::now, |(at, _)| *at);
+            contact.entries_error = error.map(|cause| (since(), cause.to_owned()));
+        });
+    }
+
+    /// `None` if the node was not addressed in that term.
+    pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Contact> {
+        self.lock().get(&node).filter(|contact| contact.term == term).cloned()
+    }
+
+    /// Returns once a majority of each of these sets of voters is known to have followed this node, as the leader
+    /// of a term, after a moment.
+    pub(crate) async fn after(
+        &self,
+        moment: Instant,
+        term: u64,
+        own: u64,
+        voters: &[BTreeSet<u64>],
+    ) {
+        loop {
+            let changed = self.changed.notified();
+            if self.is_after(moment, term, own, voters) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    fn is_after(&self, moment: Instant, term: u64, own: u64, voters: &[BTreeSet<u64>]) -> bool {
+        let contacts = self.lock();
+        let is_after = |contact: &Contact| contact.term == term && contact.sent >= Some(moment);
+        let follows = |id: &&u64| **id == own || contacts.get(id).is_some_and(is_after);
+        voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
+    }
+
+    /// Ignores the news of an earlier term.
+    fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Contact)) {
+        let new = || Contact {
+            term,
+            sent: None,
+            heard: runtime::now(),
+            error: None,
+            entries_error: None,
+        };
+        let mut contacts = self.lock();
+        let contact = contacts.entry(node).or_insert_with(new);
+        if contact.term < term {
+            *contact = new();
+        }
+        if contact.term == term {
+            change(contact);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Contact>> {
+        self.contacts.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const OWN: u64 = 1;
+
+    #[tokio::test]
+    async fn an_answer_confirms_only_reads_of_its_term_that_began_before_its_append() {
+        let (followed, read) = (Followed::default(), runtime::now());
+        let voters = [BTreeSet::from([OWN, 2, 3])];
+        let follows = |term| followed.is_after(read, term, OWN, &voters);
+        followed.note(2, 7, read - Duration::from_millis(1));
+        assert!(!follows(7), "it was sent before the read");
+        followed.note(2, 7, read + Duration::from_millis(1));
+        assert_eq!([6, 7, 8].map(follows), [false, true, false]);
+        followed.after(read, 7, OWN, &voters).await;
+    }
+
+    // N11
+    #[test]
+    fn an_answered_heartbeat_does_not_hide_that_entries_fail() {
+        let followed = Followed::default();
+        let error = || followed.contact(2, 7).and_then(|contact| contact.entries_error);
+        followed.entries(2, 7, Some("refused"));
+        let (since, _) = error().expect("it failed");
+        followed.note(2, 7, runtime::now());
+        followed.entries(2, 7, Some("no answer"));
+        assert_eq!(error(), Some((since, "no answer".to_owned())));
+        followed.entries(2, 7, None);
+        assert_eq!(error(), None);
+    }
+
+    #[tokio::test]
+    async fn while_voters_change_both_majorities_count() {
+        let followed = Followed::default();
+        let voters = [BTreeSet::from([OWN, 2, 3]), BTreeSet::from([2, 3, 4])];
+        let moment = runtime::now();
+        followed.note(2, 7, runtime::now());
+        assert!(!followed.is_after(moment, 7, OWN, &voters));
+        followed.note(4, 7, runtime::now());
+        assert!(followed.is_after(moment, 7, OWN, &voters));
+        assert!(followed.is_after(moment, 7, OWN, &[BTreeSet::from([OWN])]), "a node alone");
+    }
+}

@@ -1,0 +1,298 @@
+//! openraft's log storage on our log store.
+//!
+//! An append returns at once: the record is readable from memory, and openraft is told when the
+//! store's writer has made it durable together with everything else that was waiting (group
+//! commit). A vote is durable before `save_vote` returns. `save_committed` rides with the next
+//! append: losing it costs a restarted node a round of catching up, never data.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::{Arc, Mutex};
+
+use futures::{Stream, StreamExt as _, stream};
+use holdfast_proto::peer;
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use openraft::{OptionalSend, RaftTypeConfig};
+use tokio::sync::oneshot;
+
+use super::terms::Terms;
+use crate::raft::codec;
+use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+use crate::runtime;
+use crate::store::{LogStart, LogStore};
+
+/// How many bytes of entries one read returns at most, so that a message to a follower stays far
+/// below the 16 MiB that peers accept: at least one entry (at most 9 MiB) is always returned.
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// The log of one node, as openraft sees it.
+#[derive(Clone)]
+pub(crate) struct Log {
+    store: LogStore,
+    cached: Arc<Mutex<Cached>>,
+}
+
+/// What openraft asks for often; equal to what was last handed to the store.
+struct Cached {
+    vote: Option<Vote>,
+    committed: Option<LogId>,
+    purged: Option<LogId>,
+    last: Option<LogId>,
+    terms: Terms,
+}
+
+impl Log {
+    /// Wraps an opened store, decoding what it recovered.
+    pub(crate) fn new(store: LogStore, start: LogStart) -> io::Result<Log> {
+        let (purged, terms) = start.purged.map(|mark| Terms::from_mark(&mark)).transpose()?.unzip();
+        let last = match (start.last_index, start.last_entry) {
+            (Some(index), Some(record)) => Some(codec::record_log_id(index, &record)?),
+            (_, _) => purged,
+        };
+        let mut terms = terms.unwrap_or_default();
+        if let Some(last) = last {
+            let id_at = |index| match store.read(index..index + 1, 0)?.first() {
+                Some((_, record)) => codec::record_log_id(index, record),
+                None => Err(io::Error::other(format!("the log lacks entry {index}"))),
+            };
+            terms.search(purged.map_or_else(|| id_at(0), Ok)?, last, &id_at)?;
+        }
+        let cached = Cached {
+            vote: start.vote.map(|bytes| codec::decode("vote", &bytes)).transpose()?,
+            committed: start
+                .committed
+                .map(|bytes| codec::decode("committed log id", &bytes))
+                .transpose()?,
+            purged,
+            last,
+            terms,
+        };
+        Ok(Log { store, cached: Arc::new(Mutex::new(cached)) })
+    }
+
+    /// The index of the last entry that was purged; 0 if none was.
+    pub(crate) fn purged_index(&self) -> u64 {
+        self.cached().purged.map_or(0, |purged| purged.index)
+    }
+
+    /// The last entry that the log knows to be committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        let cached = self.cached();
+        cached.committed.max(cached.purged)
+    }
+
+    /// The purged entries before and after each change of term, as far as they are remembered.
+    pub(crate) fn purged_terms(&self) -> Vec<LogId> {
+        let cached = self.cached();
+        cached.purged.map_or(Vec::new(), |purged| cached.terms.up_to(purged.index).to_vec())
+    }
+
+    /// How far the log goes, and under which term's leader.
+    pub(crate) fn progress(&self) -> peer::Progress {
+        let cached = self.cached();
+        let term = cached.vote.map_or(0, |vote| vote.leader_id.term);
+        peer::Progress { term, last: cached.last.map(crate::raft::convert::log_id_to_wire) }
+    }
+
+    /// The entries of a range, as many as fit.
+    async fn entries(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+        let read = || decode_all(self.store.read(range.clone(), bytes_max)?);
+        // Older ones come from the disk, and heartbeats do not wait for that.
+        if range.start < self.store.in_memory_from() {
+            runtime::in_place(read).await
+        } else {
+            read()
+        }
+    }
+
+    fn cached(&self) -> std::sync::MutexGuard<'_, Cached> {
+        self.cached.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl RaftLogReader<TypeConfig> for Log {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        self.entries(indexes(&range), u64::MAX).await
+    }
+
+    /// In parts: whoever applies entries may be far behind, and they are not to be in memory together.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let begin = (self.clone(), indexes(&range), true);
+        let parts = stream::unfold(begin, async |(log, range, is_first)| {
+            if range.is_empty() {
+                return None;
+            }
+            if !is_first {
+                // Entries that are ready are applied at once, so these are not ready yet.
+                tokio::task::yield_now().await;
+            }
+            let part = log.entries(range.clone(), READ_BYTES_MAX).await;
+            let last = part.as_ref().ok().and_then(|entries| entries.last());
+            let next = last.map_or(range.end, |last| last.log_id.index + 1);
+            Some((part, (log, next..range.end, false)))
+        });
+        parts.flat_map(|part| match part {
+            Ok(entries) => stream::iter(entries).map(Ok).left_stream(),
+            Err(error) => stream::iter([Err(error)]).right_stream(),
+        })
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.entries(start..end, READ_BYTES_MAX).await
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.cached().vote)
+    }
+}
+
+fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(index) => *index,
+        Bound::Excluded(index) => index + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(index) => index + 1,
+        Bound::Excluded(index) => *index,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
+fn decode_all(records: Vec<(u64, bytes::Bytes)>) -> io::Result<Vec<Entry>> {
+    records.iter().map(|(index, record)| codec::decode_record(*index, record)).collect()
+}
+
+impl RaftLogStorage<TypeConfig> for Log {
+    type LogReader = Log;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        let cached = self.cached();
+        Ok(LogState { last_purged_log_id: cached.purged, last_log_id: cached.last })
+    }
+
+    async fn get_log_reader(&mut self) -> Log {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let bytes = codec::encode(vote).to_vec();
+        durable(|done| self.store.save_vote(bytes, done)).await?;
+        self.cached().vote = Some(*vote);
+        Ok(())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        if let Some(committed) = committed {
+            self.store.save_committed(codec::encode(&committed).to_vec());
+        }
+        self.cached().committed = committed;
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        Ok(self.cached().committed)
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = <TypeConfig as RaftTypeConfig>::Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let records = entries
+            .into_iter()
+            .map(|entry| {
+                let record = codec::encode_record(&entry);
+                let mut cached = self.cached();
+                if let Some(previous) = cached.last.replace(entry.log_id) {
+                    cached.terms.append(previous, entry.log_id);
+                }
+                (entry.log_id.index, record)
+            })
+            .collect();
+        self.store.append(records, Box::new(move |result| callback.io_completed(result)));
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let from = last.map_or(0, |last| last.index + 1);
+        {
+            let mut cached = self.cached();
+            // Truncating behind the end leaves the end where it is.
+            if cached.last.is_some_and(|present| present.index >= from) {
+                if cached.committed.is_some_and(|committed| committed.index >= from) {
+                    return Err(io::Error::other(format!("refused to cut committed entry {from}")));
+                }
+                cached.last = last.or(cached.purged);
+                cached.terms.truncate(from);
+            }
+        }
+        durable(|done| self.store.truncate_from(from, done)).await
+    }
+
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        let mark = {
+            let mut cached = self.cached();
+            // A snapshot's entry may count as committed before the log has been purged up to it.
+            let is_here = |id: &LogId| cached.last.is_some_and(|last| id.index <= last.index);
+            let committed = cached.committed.filter(is_here).max(cached.purged);
+            cached.purged = Some(upto);
+            if cached.last.is_none_or(|last| last.index <= upto.index) {
+                cached.last = Some(upto);
+            }
+            cached.terms.purge(upto, committed)
+        };
+        // Nothing waits for a purge: what it leaves behind is purged again after a restart.
+        self.store.purge_to(upto.index, mark, Box::new(|_| ()));
+        Ok(())
+    }
+}
+
+/// Waits until the store calls `done`.
+async fn durable(start: impl FnOnce(Box<dyn FnOnce(io::Result<()>) + Send>)) -> io::Result<()> {
+    let (done, wait) = oneshot::channel();
+    start(Box::new(move |result| {
+        // The waiter is gone only when raft has been stopped.
+        let _ = done.send(result);
+    }));
+    wait.await.map_err(|_| io::Error::other("the log store has stopped"))?
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use openraft::entry::RaftEntry as _;
+
+    use super::*;
+    use crate::raft::types::Batch;
+    use crate::store::DataDir;
+
+    /// Of a large object that a node applies more slowly than it is sent, all entries were in memory together.
+    #[tokio::test]
+    async fn entries_to_apply_are_ready_a_few_at_a_time() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let dir = DataDir::open(temp.path(), Arc::new(|fault| panic!("{fault}"))).expect("open");
+        let (store, start) = LogStore::open(&dir, 0).expect("a log");
+        let mut log = Log::new(store, start).expect("it is empty");
+        let body = bytes::Bytes::from(vec![7; 600 << 10]);
+        let records = (0..9).map(|index| {
+            let entry = Entry::new_normal(LogId::new_term_index(1, index), Batch(body.clone()));
+            (index, codec::encode_record(&entry))
+        });
+        durable(|done| log.store.append(records.collect(), done)).await.expect("append");
+        let ready: Vec<_> = log.entries_stream(1..9).await.ready_chunks(64).collect().await;
+        let found = ready.iter().flatten().map(|entry| entry.as_ref().expect("read").log_id.index);
+        assert!(found.eq(1..9));
+        assert!(ready.iter().all(|together| together.len() <= 2), "{:?}", ready.len());
+    }
+}

@@ -1,0 +1,11 @@
+//! openraft's log storage and state machine, on top of `store`.
+
+pub(crate) mod image;
+pub(crate) mod log;
+pub(crate) mod machine;
+pub(crate) mod repair;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod replay;
+#[cfg(all(test, not(feature = "sim")))]
+mod suite;
+mod terms;

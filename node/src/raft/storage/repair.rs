@@ -1,0 +1,28 @@
+//! Opens the log at a start, and repairs damage in entries that the stored state already has.
+
+use holdfast_machine::State;
+
+use super::machine::applied_index;
+use crate::store::{DataDir, LogStart, LogStore, StoreError};
+
+/// Opens the log of a directory whose stored state is `state`. Blocks.
+pub(crate) fn open_log(dir: &DataDir, state: &State) -> Result<(LogStore, LogStart), StoreError> {
+    let opened = LogStore::open(dir, applied_index(state));
+    #[cfg(not(feature = "sim"))]
+    if let Err(damage @ StoreError::Corrupt { .. }) = &opened
+        && let Some(at) = state.header().applied
+    {
+        let purged = crate::raft::codec::encode(&crate::raft::types::LogId::new_term_index(
+            at.term, at.index,
+        ));
+        match LogStore::repair(dir, at.index, purged.to_vec()) {
+            Ok(true) => {
+                tracing::warn!("{damage}; the log was repaired without loss. Check the disk");
+                return LogStore::open(dir, at.index);
+            }
+            Ok(false) => {}
+            Err(error) => tracing::error!("{error}"),
+        }
+    }
+    opened
+}

@@ -1,0 +1,87 @@
+//! Applies a log to a stored state while consensus does not run: for a recovery, and for a fork.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_machine::State;
+use openraft::EntryPayload;
+
+use super::machine::apply_entry;
+use crate::raft::codec;
+use crate::raft::types::Entry;
+use crate::store::backup::damaged;
+use crate::store::{Hash, LogStart, LogStore, StateStore};
+
+/// How much of the log is read at a time, in bytes.
+const READ_BYTES_MAX: u64 = 1 << 20;
+/// How many of the last entries are searched for a time. Those of elections and members have none.
+const DATED_WITHIN: u64 = 64;
+
+/// A state in memory that is ahead of the stored one.
+pub(crate) struct Replayed {
+    pub(crate) state: State,
+    /// The bodies that the store does not have.
+    pub(crate) bodies: BTreeMap<Hash, Arc<[u8]>>,
+    /// The time of its last dated entry, in milliseconds since 1970.
+    pub(crate) unix_ms: Option<u64>,
+}
+
+impl Replayed {
+    pub(crate) fn new(state: State) -> Replayed {
+        Replayed { state, bodies: BTreeMap::new(), unix_ms: None }
+    }
+
+    /// Notes only the time of an entry, if it can be read.
+    pub(crate) fn note_time(&mut self, index: u64, record: &[u8]) {
+        let entry = codec::decode_record(index, &Bytes::copy_from_slice(record));
+        self.unix_ms = entry.ok().as_ref().and_then(time).or(self.unix_ms);
+    }
+
+    /// A body of its state.
+    pub(crate) fn body(&self, store: &StateStore, hash: &Hash) -> io::Result<Arc<[u8]>> {
+        self.bodies.get(hash).cloned().map_or_else(|| store.body(hash), Ok)
+    }
+
+    /// The index of the first entry that is not applied.
+    pub(crate) fn next(&self) -> u64 {
+        self.state.header().applied.map_or(0, |at| at.index + 1)
+    }
+
+    /// Applies the whole log, since each entry may have been acknowledged.
+    pub(crate) fn apply_log(&mut self, log: &LogStore, start: &LogStart) -> io::Result<()> {
+        let end = start.last_index.map_or(0, |last| last + 1);
+        let dated_from = end.saturating_sub(DATED_WITHIN);
+        let mut next = self.next().min(dated_from);
+        while next < end {
+            let records = log.read(next..end, READ_BYTES_MAX)?;
+            next = records.last().ok_or_else(|| damaged("its log ends early"))?.0 + 1;
+            records.iter().try_for_each(|(index, record)| self.take(*index, record, dated_from))?;
+        }
+        Ok(())
+    }
+
+    /// Applies an entry unless the state has it, and notes its time if it is not before `dated_from`.
+    pub(crate) fn take(&mut self, index: u64, record: &Bytes, dated_from: u64) -> io::Result<()> {
+        let entry = codec::decode_record(index, record)?;
+        if index >= dated_from {
+            self.unix_ms = time(&entry).or(self.unix_ms);
+        }
+        if index >= self.next() {
+            for body in apply_entry(&mut self.state, &entry)?.bodies {
+                match body.bytes {
+                    Some(bytes) => self.bodies.insert(body.hash.0, bytes),
+                    None => self.bodies.remove(&body.hash.0),
+                };
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `None` also for a batch that cannot be decoded; applying it reports that.
+fn time(entry: &Entry) -> Option<u64> {
+    let EntryPayload::Normal(batch) = &entry.payload else { return None };
+    holdfast_machine::Entry::decode(&batch.0).ok().map(|batch| batch.wall_ms)
+}

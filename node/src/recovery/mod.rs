@@ -1,0 +1,95 @@
+//! Work on data directories whose node does not run: backup, restore and recovery.
+//!
+//! Restore and recovery both found a new cluster of one node in an empty directory (`successor.rs`). The first
+//! takes its state from a backup, and the second from a directory that has survived (`survivor.rs`).
+//! `replay.rs` applies its log, `losses.rs` has what damage has taken from it, and `owner.rs` keeps both kinds of
+//! directory usable when root runs the command. All functions block.
+
+mod losses;
+mod offline;
+mod owner;
+mod replay;
+mod successor;
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use holdfast_machine::State;
+
+pub use losses::{Losses, LostEntries, LostObject, Salvage};
+pub use offline::{Survey, Survivor};
+pub use successor::{Clock, Founded};
+
+use crate::serve::ServeError;
+use crate::store::backup::{self, Head, Reader, damaged};
+use owner::Owner;
+use successor::{Origin, Target};
+
+/// Reads a backup and checks all its checksums, in constant memory.
+///
+/// # Errors
+/// `bad-backup`, `newer-format`, or `local-files` if it cannot be read.
+pub fn check(file: &Path) -> Result<Head, ServeError> {
+    File::open(file).and_then(backup::check).map_err(|error| unreadable(file, &error))
+}
+
+/// Founds a new cluster from a backup, in an empty directory. It takes as much memory as a node does.
+///
+/// # Errors
+/// As [`check`]; `not-empty`, `clock-behind`, or whatever keeps the directory from being written. The
+/// directory is then as empty as it was.
+pub fn restore(file: &Path, data_dir: &Path, clock: Clock) -> Result<(Head, Founded), ServeError> {
+    let opened = File::open(file).map_err(|error| unreadable(file, &error))?;
+    restore_from(opened, file, data_dir, clock)
+}
+
+/// As [`restore`]. `file` is read once, so it may be a pipe; errors call it `name`.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_from(
+    file: File,
+    name: &Path,
+    data_dir: &Path,
+    clock: Clock,
+) -> Result<(Head, Founded), ServeError> {
+    let failed = |error| unreadable(name, &error);
+    let (head, mut reader) = Reader::open(file).map_err(failed)?;
+    let founded = Target::fill(data_dir, Owner::of(data_dir), |target| {
+        let state = read_state(&head, &mut reader).map_err(failed)?;
+        let origin =
+            Origin { unix_ms: head.unix_ms, is_insecure: false, replaces: None, key: None };
+        target.found(state, origin, clock, |put| reader.bodies(put).map_err(failed))
+    })?;
+    Ok((head, founded))
+}
+
+fn read_state(head: &Head, reader: &mut Reader<File>) -> io::Result<State> {
+    let mut rows = Vec::new();
+    reader.rows(|key, value| rows.push((key.into(), value.into())))?;
+    let state = State::from_rows(rows).map_err(|fault| {
+        let is_newer = matches!(fault, holdfast_machine::Fault::UnknownLevel { .. });
+        if is_newer { io::Error::new(io::ErrorKind::Unsupported, fault) } else { damaged(fault) }
+    })?;
+    if Head::of(&head.cluster_id, &state, head.unix_ms) != *head {
+        return Err(damaged("its state has another digest than its head"));
+    }
+    Ok(state)
+}
+
+fn unreadable(file: &Path, error: &io::Error) -> ServeError {
+    let (code, help) = if error.kind() == io::ErrorKind::InvalidData {
+        ("bad-backup", "use another copy of this backup, or an older backup")
+    } else if error.kind() == io::ErrorKind::Unsupported {
+        ("newer-format", "use the release that wrote it, or a newer one")
+    } else {
+        ("local-files", "name a file that holdfast backup wrote, and that this user may read")
+    };
+    ServeError::new(
+        code,
+        format!("cannot use the backup {}", file.display()),
+        error.to_string(),
+        help,
+    )
+}

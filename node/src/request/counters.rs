@@ -1,0 +1,87 @@
+//! What is counted where it happens; everything else that metrics show is read when they are asked
+//! for.
+
+use std::time::Duration;
+
+use holdfast_machine::Response;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+use super::propose::WriteFailed;
+use super::read::ReadFailed;
+
+/// The label `outcome`.
+pub(crate) type Outcome = [(&'static str, &'static str); 1];
+
+/// The label `reason`. Its values are constants of the program, so their number is bounded.
+pub(crate) type Reason = [(&'static str, &'static str); 1];
+
+/// Writes, by what their callers were told.
+const APPLIED: Outcome = [("outcome", "applied")];
+const REFUSED: Outcome = [("outcome", "refused")];
+const NOT_APPLIED: Outcome = [("outcome", "not_applied")];
+const UNKNOWN: Outcome = [("outcome", "unknown")];
+/// Reads, by how they ended.
+const LINEARIZABLE: Outcome = [("outcome", "linearizable")];
+const LOCAL: Outcome = [("outcome", "local")];
+const FAILED: Outcome = [("outcome", "failed")];
+
+/// The counts of one node; clones share them.
+#[derive(Clone)]
+pub(crate) struct Counters {
+    pub(crate) writes: Family<Outcome, Counter>,
+    pub(crate) write_seconds: Histogram,
+    pub(crate) reads: Family<Outcome, Counter>,
+    pub(crate) refusals: Family<Reason, Counter>,
+}
+
+impl Default for Counters {
+    fn default() -> Counters {
+        let counters = Counters {
+            writes: Family::default(),
+            // Half a millisecond to 16 s: from one sync to a call that waited for an election.
+            write_seconds: Histogram::new(exponential_buckets(0.0005, 2.0, 16)),
+            reads: Family::default(),
+            refusals: Family::default(),
+        };
+        // Shown from the start, so that the first one of a kind is a step from 0.
+        for outcome in [APPLIED, REFUSED, NOT_APPLIED, UNKNOWN] {
+            drop(counters.writes.get_or_create(&outcome));
+        }
+        for outcome in [LINEARIZABLE, LOCAL, FAILED] {
+            drop(counters.reads.get_or_create(&outcome));
+        }
+        for reason in ["NO_LEADER", "OVERLOADED", "UNAUTHENTICATED", "FORBIDDEN"] {
+            drop(counters.refusals.get_or_create(&[("reason", reason)]));
+        }
+        counters
+    }
+}
+
+impl Counters {
+    pub(crate) fn wrote(&self, written: &Result<Response, WriteFailed>, took: Duration) {
+        let outcome = match written {
+            Ok(response) if response.outcome.is_ok() => APPLIED,
+            Ok(_) => REFUSED,
+            Err(WriteFailed::NotApplied { .. }) => NOT_APPLIED,
+            Err(WriteFailed::Unknown(_)) => UNKNOWN,
+        };
+        self.writes.get_or_create(&outcome).inc();
+        self.write_seconds.observe(took.as_secs_f64());
+    }
+
+    /// Counts a call that was refused, by the reason that its caller is told.
+    pub(crate) fn refused(&self, reason: &'static str) {
+        self.refusals.get_or_create(&[("reason", reason)]).inc();
+    }
+
+    pub(crate) fn read<T>(&self, read: &Result<T, ReadFailed>, local: bool) {
+        let outcome = match read {
+            Ok(_) if local => LOCAL,
+            Ok(_) => LINEARIZABLE,
+            Err(_) => FAILED,
+        };
+        self.reads.get_or_create(&outcome).inc();
+    }
+}

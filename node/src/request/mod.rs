@@ -1,0 +1,13 @@
+//! The path of a request through a node: [`node::Node`] receives every call, and proposes, forwards or reads.
+
+pub(crate) mod admission;
+mod contention;
+pub(crate) mod counters;
+pub(crate) mod forward;
+pub(crate) mod leadership;
+pub(crate) mod node;
+pub(crate) mod propose;
+pub(crate) mod quota;
+pub(crate) mod read;
+pub(crate) mod ticks;
+pub(crate) mod watch;

@@ -1,0 +1,25 @@
+//! INIT: the one founder that an empty node with a seed has accepted (decision 26).
+
+use super::data_dir::DataDir;
+use super::error::{DirError, bad, unwritable};
+use super::record::Record;
+
+/// The newest format, dated 2026-12.
+const FORMAT: u32 = 1;
+const NAME: &str = "INIT";
+
+impl DataDir {
+    /// The incarnation of the accepted founder's data directory; `None` if no init was accepted.
+    pub(crate) fn accepted_founder(&self) -> Result<Option<u64>, DirError> {
+        let file = self.path().join(NAME);
+        let record = Record::read_up_to(&file, "init", FORMAT)?;
+        record.map(|record| record.number("founder")).transpose().map_err(bad(&file))
+    }
+
+    /// Writes INIT durably. Blocks for two syncs.
+    pub(crate) fn accept_founder(&self, incarnation: u64) -> Result<(), DirError> {
+        Record::new(FORMAT, &[("founder", incarnation.to_string())])
+            .write(&self.path().join(NAME), "init")
+            .map_err(unwritable(self.path(), "write INIT"))
+    }
+}

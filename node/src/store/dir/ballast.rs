@@ -1,0 +1,117 @@
+//! Disk space and inodes that a node holds, so that it can start on a full disk.
+//!
+//! The ballast is a directory of empty files whose blocks are allocated beyond their end (fallocate(2),
+//! `FALLOC_FL_KEEP_SIZE`). Nothing is written to make it, and a copy of the data directory leaves the blocks out.
+//! It holds enough for two starts, because whatever filled the disk may also take what the first start leaves.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::FallocateFlags;
+
+use super::{private, record};
+use crate::store::DataDir;
+
+const NAME: &str = "ballast";
+const FILES: u64 = 16;
+const FILE_BYTES: u64 = 4 << 20;
+/// A start needs the bytes and inodes of this many files: for a file of the log, a segment or two of the state,
+/// the proof of syncs, and the first deletes.
+const START_FILES: u64 = 8;
+
+impl DataDir {
+    /// Allocates what the ballast lacks, as long as twice the needs of a start stay free. Returns whether it is
+    /// complete. Blocks for the disk.
+    ///
+    /// # Errors
+    /// `Unsupported` if the file system cannot allocate space without writing it.
+    pub fn keep_ballast(&self) -> io::Result<bool> {
+        let spare = free_files(self.path())?.saturating_sub(2 * START_FILES);
+        allocate(self.path(), spare)
+    }
+}
+
+/// Frees what a start needs and the disk lacks. The caller holds the directory's lock.
+pub(crate) fn make_room(dir: &Path) -> io::Result<()> {
+    let freed = release(dir, START_FILES.saturating_sub(free_files(dir)?))?;
+    if freed > 0 {
+        tracing::warn!("the disk is full: freed {} MiB of ballast", (freed * FILE_BYTES) >> 20);
+        // ext4 reuses blocks only after their release is durable.
+        record::sync_dir(&dir.join(NAME))?;
+    }
+    Ok(())
+}
+
+/// How many more files of ballast would fit on the disk.
+fn free_files(dir: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(dir)?;
+    // Some file systems, such as btrfs, count no inodes.
+    let inodes = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
+    Ok(inodes.min(stat.f_bavail.saturating_mul(stat.f_frsize) / FILE_BYTES))
+}
+
+/// Allocates up to `most` of the missing files; returns whether that was all of them.
+fn allocate(dir: &Path, most: u64) -> io::Result<bool> {
+    let missing: Vec<PathBuf> = paths(dir).filter(|path| !is_allocated(path)).collect();
+    for (_, path) in (0..most).zip(&missing) {
+        if !dir.join(NAME).is_dir() {
+            private::create_dir(&dir.join(NAME))?;
+        }
+        rustix::fs::fallocate(File::create(path)?, FallocateFlags::KEEP_SIZE, 0, FILE_BYTES)?;
+        // ZFS reports success and allocates nothing.
+        if !is_allocated(path) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+    }
+    Ok(missing.len() as u64 <= most)
+}
+
+/// Removes up to `most` files; returns how many.
+fn release(dir: &Path, most: u64) -> io::Result<u64> {
+    let mut removed = 0;
+    for (_, path) in (0..most).zip(paths(dir).filter(|path| is_allocated(path))) {
+        fs::remove_file(path)?;
+        removed += 1;
+    }
+    Ok(removed)
+}
+
+fn paths(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    (0..FILES).map(|nth| dir.join(NAME).join(nth.to_string()))
+}
+
+fn is_allocated(path: &Path) -> bool {
+    // stat(2) counts blocks of 512 bytes.
+    path.metadata().is_ok_and(|found| found.blocks() * 512 >= FILE_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn allocated(dir: &Path) -> u64 {
+        paths(dir).filter(|path| is_allocated(path)).count() as u64
+    }
+
+    // G9
+    #[test]
+    fn it_grows_and_shrinks_by_files_and_a_copy_is_allocated_again() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let dir = temp.path();
+        assert_eq!(release(dir, 1).expect("there is none"), 0);
+        assert!(!allocate(dir, FILES - 1).expect("allocate"));
+        assert_eq!(allocated(dir), FILES - 1);
+        assert!(allocate(dir, 1).expect("allocate"));
+        assert_eq!(release(dir, 3).expect("release"), 3);
+        assert_eq!(allocated(dir), FILES - 3);
+
+        let last = paths(dir).last().expect("there are some");
+        assert_eq!(fs::read(&last).expect("read"), b"");
+        fs::remove_file(&last).and_then(|()| fs::write(&last, b"")).expect("a copy");
+        assert!(!allocate(dir, 3).expect("allocate"));
+        assert!(allocate(dir, 1).expect("allocate"));
+        assert_eq!(release(dir, FILES + 1).expect("release"), FILES);
+    }
+}

@@ -1,0 +1,266 @@
+//! LIFE and HEARD: what a directory remembers of lives, in two small files.
+//!
+//! Commit ea948bb ignores them, and directories of that time do not have them.
+//!
+//! Invariants:
+//! - What a method has changed is durable when it returns.
+//! - Reading waits for no disk.
+//! - Once HEARD exists, LIFE says so. A directory of an earlier release may lack it until its next start.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Mutex;
+
+use super::data_dir::DataDir;
+use super::error::{DirError, bad, unwritable};
+use super::place::{Place, is_in_place};
+use super::record::{Record, RecordError};
+use crate::store::boot_count::{BootRecord, Fork, Had, Heard, HeardOf};
+use crate::store::locked;
+
+/// The newest format of both files, dated 2026-12.
+const FORMAT: u32 = 1;
+pub(crate) const LIFE: &str = "LIFE";
+const HEARD: &str = "HEARD";
+
+/// Both files, as they are on disk.
+pub(crate) struct Lives {
+    // Held while a file is written; the others for moments only.
+    writing: Mutex<()>,
+    own: Mutex<Own>,
+    /// `None` as long as there is no such file.
+    heard: Mutex<Option<Heard>>,
+}
+
+#[derive(Clone)]
+struct Own {
+    life: BootRecord,
+    /// The place of LIFE; `None` as long as there is no such file.
+    file: Option<Place>,
+    /// Whether HEARD has existed.
+    had_heard: bool,
+}
+
+impl DataDir {
+    /// Begins another life of this directory, and says which start this is, counted from 1. Call it
+    /// once, before others are told anything; it blocks for two syncs.
+    ///
+    /// # Errors
+    /// If it cannot be written down.
+    pub fn begin_life(&self) -> Result<u64, DirError> {
+        if locked(&self.lives().heard).is_none() {
+            self.forget_others()?;
+        }
+        self.lives().change(self.path(), BootRecord::begin)
+    }
+
+    /// Whether HEARD was deleted. [`DataDir::begin_life`] makes a new one.
+    pub fn has_lost_heard(&self) -> bool {
+        let had_heard = locked(&self.lives().own).had_heard;
+        had_heard && locked(&self.lives().heard).is_none()
+    }
+
+    /// Notes that this counts as a copy until [`DataDir::check_place`] accepts it.
+    pub(crate) fn set_copy(&self) -> Result<(), DirError> {
+        self.lives().change(self.path(), |life| {
+            if !std::mem::replace(&mut life.is_copy, true) {
+                life.ticket = new_ticket();
+            }
+        })
+    }
+
+    /// The number that tells this directory from every copy of it; never 0 once a life has begun.
+    pub(crate) fn ticket(&self) -> Result<u64, DirError> {
+        let place = Place::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
+        // In a snapshot of btrfs, LIFE seems to be in its place.
+        Ok(locked(&self.lives().own).life.ticket ^ (place.volume << 1))
+    }
+
+    /// The last fork that this node has decided to take part in.
+    pub(crate) fn fork(&self) -> Option<Fork> {
+        locked(&self.lives().own).life.fork.clone()
+    }
+
+    pub(crate) fn set_fork(&self, fork: Option<Fork>) -> Result<(), DirError> {
+        self.lives().change(self.path(), |life| life.fork = fork)
+    }
+
+    /// The term that its state must have reached before this node stands for election.
+    pub(crate) fn first_term(&self) -> u64 {
+        locked(&self.lives().own).life.first_term
+    }
+
+    pub(crate) fn set_first_term(&self, term: u64) -> Result<(), DirError> {
+        self.lives().change(self.path(), |life| life.first_term = term)
+    }
+
+    /// Empties HEARD.
+    pub(crate) fn forget_others(&self) -> Result<(), DirError> {
+        let _one_at_a_time = locked(&self.lives().writing);
+        let written = self.lives().write_heard(self.path(), Heard::default());
+        written.map_err(unwritable(self.path(), "write HEARD"))
+    }
+
+    /// Notes for good that this directory has forgotten what it promised, and why: its node may
+    /// never vote or acknowledge again. The first reason stays. Blocks for two syncs.
+    ///
+    /// # Errors
+    /// If it cannot be written down.
+    pub fn set_forgot(&self, why: &str) -> Result<(), DirError> {
+        self.lives().change(self.path(), |life| life.forget(why))
+    }
+
+    /// Why this directory's node may never vote or acknowledge again; `None` if it may.
+    pub fn forgot(&self) -> Option<String> {
+        locked(&self.lives().own).life.forgot.clone()
+    }
+
+    /// The latest that was heard of a node; `None` if nothing was.
+    pub fn heard(&self, node: u64) -> Option<HeardOf> {
+        locked(&self.lives().heard).as_ref()?.of(node)
+    }
+
+    /// Remembers what was heard of a node, unless it is known, or an earlier start than the one
+    /// known. Blocks for two syncs if there is something to remember.
+    ///
+    /// # Errors
+    /// If it cannot be written down; that is a [`Fault`](crate::store::Fault) of this directory.
+    pub fn hear(&self, node: u64, heard: HeardOf) -> io::Result<()> {
+        self.hear_all(&[(node, heard)]).map_err(|error| self.fault().fail("write HEARD", &error))
+    }
+
+    /// As [`DataDir::hear`] for several nodes, and for news that nothing relies on: a failure is no fault.
+    pub(crate) fn hear_all(&self, heard: &[(u64, HeardOf)]) -> io::Result<()> {
+        self.lives().hear(self.path(), heard)
+    }
+}
+
+impl Lives {
+    pub(crate) fn read(dir: &Path) -> Result<Lives, DirError> {
+        let file = dir.join(LIFE);
+        let own = match Record::read_up_to(&file, "life", FORMAT)? {
+            Some(record) => Own::parse(&record).map_err(bad(&file))?,
+            None => Own { life: BootRecord::default(), file: None, had_heard: false },
+        };
+        let file = dir.join(HEARD);
+        let heard = Record::read_up_to(&file, "heard", FORMAT)?;
+        let heard = heard.as_ref().map(parse_heard).transpose().map_err(bad(&file))?;
+        Ok(Lives { writing: Mutex::new(()), own: Mutex::new(own), heard: Mutex::new(heard) })
+    }
+
+    /// Whether LIFE was copied here, and nobody has accepted that yet.
+    pub(crate) fn is_copy(&self, dir: &Path) -> io::Result<bool> {
+        let own = locked(&self.own).clone();
+        Ok(own.life.is_copy || !is_in_place(own.file, &dir.join(LIFE))?)
+    }
+
+    /// Accepts a LIFE that was copied here.
+    pub(crate) fn accept(&self, dir: &Path) -> Result<(), DirError> {
+        self.change(dir, |life| life.is_copy = false)
+    }
+
+    fn change<T>(
+        &self,
+        dir: &Path,
+        change: impl FnOnce(&mut BootRecord) -> T,
+    ) -> Result<T, DirError> {
+        let _one_at_a_time = locked(&self.writing);
+        let Own { mut life, file, had_heard } = locked(&self.own).clone();
+        let is_here =
+            is_in_place(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
+        // The new file will be in its place, which must not hide that the old one was not.
+        life.is_copy |= !is_here;
+        if !is_here || life.ticket == 0 {
+            life.ticket = new_ticket();
+        }
+        let answer = change(&mut life);
+        let had_heard = had_heard || locked(&self.heard).is_some();
+        let file = record(&life, had_heard).write_with_place(&dir.join(LIFE), "life");
+        let file = Some(file.map_err(unwritable(dir, "write LIFE"))?);
+        *locked(&self.own) = Own { life, file, had_heard };
+        Ok(answer)
+    }
+
+    fn hear(&self, dir: &Path, heard: &[(u64, HeardOf)]) -> io::Result<()> {
+        let with_news = || {
+            let mut all = locked(&self.heard).clone().unwrap_or_default();
+            let news: Vec<_> = heard.iter().filter(|(node, of)| all.is_news(*node, of)).collect();
+            all.0.extend(news.iter().map(|news| **news));
+            (!news.is_empty()).then_some(all)
+        };
+        if with_news().is_none() {
+            return Ok(());
+        }
+        let _one_at_a_time = locked(&self.writing);
+        // Another thread may have written it while this one waited.
+        with_news().map_or(Ok(()), |all| self.write_heard(dir, all))
+    }
+
+    fn write_heard(&self, dir: &Path, all: Heard) -> io::Result<()> {
+        heard_record(&all).write(&dir.join(HEARD), "heard")?;
+        *locked(&self.heard) = Some(all);
+        Ok(())
+    }
+}
+
+impl Own {
+    fn parse(record: &Record) -> Result<Own, RecordError> {
+        let fork = record.text("fork").ok().map(Fork::parse);
+        let life = BootRecord {
+            starts: record.number("starts")?,
+            is_copy: record.is_set("copy")?,
+            forgot: record.text("forgot").ok().map(str::to_owned),
+            ticket: record.number_or_0("ticket")?,
+            fork: fork.map(|fork| fork.ok_or(RecordError::Field("fork"))).transpose()?,
+            first_term: record.number_or_0("first_term")?,
+        };
+        Ok(Own { life, file: record.place()?, had_heard: record.is_set("heard")? })
+    }
+}
+
+fn new_ticket() -> u64 {
+    rand::random::<u64>() | 1
+}
+
+fn record(life: &BootRecord, had_heard: bool) -> Record {
+    let word = |is_set| if is_set { "yes" } else { "no" }.to_owned();
+    let mut fields = vec![
+        ("starts", life.starts.to_string()),
+        ("copy", word(life.is_copy)),
+        ("heard", word(had_heard)),
+        ("ticket", life.ticket.to_string()),
+        ("first_term", life.first_term.to_string()),
+    ];
+    fields.extend(life.forgot.clone().map(|why| ("forgot", why)));
+    fields.extend(life.fork.as_ref().map(|fork| ("fork", fork.to_string())));
+    Record::new(FORMAT, &fields)
+}
+
+/// A line for each node: its id; incarnation, starts and nonce; and the four numbers of what it had, if known.
+fn heard_record(heard: &Heard) -> Record {
+    let line = |(node, of): (&u64, &HeardOf)| {
+        let had = of.had.map(|had| [had.term, had.last.0, had.last.1, had.nonce]);
+        let numbers =
+            [of.incarnation, of.starts, of.nonce].into_iter().chain(had.into_iter().flatten());
+        (node.to_string(), numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(" "))
+    };
+    Record { version: FORMAT, fields: heard.0.iter().map(line).collect() }
+}
+
+fn parse_heard(record: &Record) -> Result<Heard, RecordError> {
+    let parse = |node: &str, line: &str| {
+        let numbers: Vec<u64> = line.split(' ').map(str::parse).collect::<Result<_, _>>().ok()?;
+        let (&[incarnation, starts, nonce], had) = numbers.split_first_chunk()?;
+        let had = match *had {
+            [] => None,
+            [term, last_term, index, nonce] => Some(Had { term, last: (last_term, index), nonce }),
+            _ => return None,
+        };
+        Some((node.parse().ok()?, HeardOf { incarnation, starts, nonce, had }))
+    };
+    let lines = record.fields.iter().map(|(node, line)| {
+        parse(node, line).ok_or_else(|| RecordError::Line(format!("{node} {line}")))
+    });
+    lines.collect::<Result<BTreeMap<_, _>, _>>().map(Heard)
+}

@@ -1,0 +1,173 @@
+//! Why a data directory cannot be used, in words for the operator.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::place::Place;
+use super::record::RecordError;
+
+/// Why a data directory cannot be used; each variant is a section of the runbook.
+#[derive(Debug, thiserror::Error)]
+pub enum DirError {
+    /// Another process holds the lock.
+    #[error("data directory {} is in use by {}", path.display(), holder(*pid))]
+    InUse {
+        /// The data directory.
+        path: PathBuf,
+        /// Who holds it, as far as it wrote that down.
+        pid: Option<u32>,
+    },
+    /// The directory cannot be made, read or written.
+    #[error("cannot use data directory {}: {action}: {source}", path.display())]
+    Unwritable {
+        /// The data directory.
+        path: PathBuf,
+        /// Verb and object.
+        action: &'static str,
+        /// The system's answer.
+        source: io::Error,
+    },
+    /// The directory is not the one that its identity was written in.
+    #[error(
+        "data directory {} is a copy: node {node_id} was set up in {written}, but this is {found}",
+        path.display()
+    )]
+    Copied {
+        /// The data directory.
+        path: PathBuf,
+        /// The node whose directory it is a copy of.
+        node_id: u64,
+        /// The place in IDENTITY.
+        written: Place,
+        /// The directory.
+        found: Place,
+    },
+    /// The directory is the right one, but what is in it was copied there.
+    #[error(
+        "data directory {} of node {node_id} was restored from a copy: its {name} is not the file \
+         that the node wrote",
+        path.display()
+    )]
+    Restored {
+        /// The data directory.
+        path: PathBuf,
+        /// The node whose directory it is.
+        node_id: u64,
+        /// The file that gives it away.
+        name: &'static str,
+    },
+    /// IDENTITY, CURRENT or another small file is damaged or missing.
+    #[error("{} cannot be trusted: {cause}", file.display())]
+    BadIdentity {
+        /// The file.
+        file: PathBuf,
+        /// What is wrong with it.
+        cause: String,
+    },
+    /// A node has lived here, and nothing says which one.
+    #[error("data directory {} has lost its IDENTITY, but contains `{name}` of a node", path.display())]
+    NoIdentity {
+        /// The data directory.
+        path: PathBuf,
+        /// What was found.
+        name: String,
+    },
+    /// The directory was written by a newer release.
+    #[error("{} has format {found}; this release reads up to {supported}", file.display())]
+    NewerFormat {
+        /// The file.
+        file: PathBuf,
+        /// The format found.
+        found: u32,
+        /// The newest format this release knows.
+        supported: u32,
+    },
+    /// The directory holds something of that name that Holdfast did not put there.
+    #[error("{} is not a data directory, but contains `{name}`", path.display())]
+    Foreign {
+        /// The directory.
+        path: PathBuf,
+        /// What a data directory would call its own.
+        name: String,
+    },
+}
+
+impl DirError {
+    /// The runbook section about this error; stable.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::InUse { .. } => "data-dir-in-use",
+            Self::Unwritable { .. } => "data-dir-unwritable",
+            Self::Copied { .. } | Self::Restored { .. } => "copied-directory",
+            Self::BadIdentity { .. } | Self::NoIdentity { .. } => "bad-identity",
+            Self::NewerFormat { .. } => "newer-format",
+            Self::Foreign { .. } => "foreign-directory",
+        }
+    }
+
+    /// Why that is an error, in a sentence for the operator.
+    pub fn cause(&self) -> String {
+        match self {
+            Self::InUse { .. } => "only one process at a time can use a data directory".to_owned(),
+            Self::Unwritable { source, .. } => source.to_string(),
+            Self::Copied { .. } => {
+                "two nodes with one identity could both vote, and lose acknowledged writes"
+                    .to_owned()
+            }
+            Self::Restored { .. } => {
+                "an older copy lacks votes and writes that this node has acknowledged".to_owned()
+            }
+            Self::BadIdentity { cause, .. } => cause.clone(),
+            Self::NoIdentity { .. } => {
+                "a node that starts from scratch here would lose its votes and acknowledged writes"
+                    .to_owned()
+            }
+            Self::NewerFormat { .. } => "a newer release wrote it".to_owned(),
+            Self::Foreign { .. } => "Holdfast would overwrite it".to_owned(),
+        }
+    }
+
+    /// What the operator can do about it.
+    pub fn help(&self) -> &'static str {
+        match self {
+            Self::InUse { .. } => "stop that process, or give this node another --data-dir",
+            Self::Unwritable { .. } => {
+                "check the path, its owner and free space, or use another --data-dir"
+            }
+            Self::Copied { .. } => {
+                "if you copied it on purpose and the original is stopped, start with --moved (for an \
+                 old copy of the only voter, use holdfast recover); otherwise use an empty --data-dir \
+                 and --join"
+            }
+            Self::Restored { .. } => {
+                "if the node never ran after the copy was made, start once with --moved; \
+                 otherwise remove the node from the cluster, then use an empty --data-dir and --join \
+                 (for the only voter, use holdfast recover)"
+            }
+            Self::BadIdentity { .. } => {
+                "remove the node from the cluster, and join a new one with an empty --data-dir"
+            }
+            Self::NoIdentity { .. } => {
+                "restore IDENTITY from a backup of this directory, then start once with \
+                 --moved; or remove the node from the cluster and join a new one with an empty \
+                 --data-dir"
+            }
+            Self::NewerFormat { .. } => "start the release that wrote it, or a newer one",
+            Self::Foreign { .. } => "use an empty directory, or one that belongs to a node",
+        }
+    }
+}
+
+pub(crate) fn unwritable(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> DirError {
+    let path = path.to_owned();
+    move |source| DirError::Unwritable { path, action, source }
+}
+
+pub(crate) fn bad(file: &Path) -> impl FnOnce(RecordError) -> DirError {
+    let file = file.to_owned();
+    move |error| DirError::BadIdentity { file, cause: error.to_string() }
+}
+
+fn holder(pid: Option<u32>) -> String {
+    pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"))
+}

@@ -1,0 +1,30 @@
+//! EVENTS: this node's copy of the last events, so that they outlast a stop of all nodes.
+//!
+//! Nothing depends on this file. So it is never synced, and a failure to write it is no fault.
+
+use std::io;
+
+use super::record::Record;
+use crate::store::DataDir;
+
+const FILE: &str = "EVENTS";
+const NAME: &str = "events";
+const FORMAT: u32 = 1;
+
+impl DataDir {
+    /// The stored events; none if they are of another cluster, such as the one before a fork.
+    pub(crate) fn read_events(&self, cluster_id: &str) -> io::Result<Vec<u8>> {
+        let record = Record::read(&self.path().join(FILE), NAME).map_err(io::Error::other)?;
+        let is_ours = |record: &Record| {
+            record.version == FORMAT && record.text("cluster").is_ok_and(|id| id == cluster_id)
+        };
+        let Some(record) = record.filter(is_ours) else { return Ok(Vec::new()) };
+        hex::decode(record.text("list").map_err(io::Error::other)?).map_err(io::Error::other)
+    }
+
+    /// Replaces the stored events. Blocks for the disk.
+    pub(crate) fn write_events(&self, cluster_id: &str, list: &[u8]) -> io::Result<()> {
+        let fields = [("cluster", cluster_id.to_owned()), ("list", hex::encode(list))];
+        Record::new(FORMAT, &fields).write_unsynced(&self.path().join(FILE), NAME)
+    }
+}

@@ -1,0 +1,107 @@
+//! IDENTITY: which node of which cluster a data directory belongs to, and where that was written.
+//!
+//! ```text
+//! cluster 019a…        node 3        incarnation 77        the node; cluster `pending` while it joins
+//! device  inode  born                                      the place of the directory
+//! volume                                                   the same, on btrfs
+//! file_inode  file_born                                    the place of this very file
+//! founds yes                                               `holdfast form` wrote it; the cluster has not begun
+//! ```
+//!
+//! Version 1 is that of commit ea948bb, which knows the fields of the first two lines, and refuses
+//! the directory if its place does not fit: it is written anew when it has changed.
+
+use std::io;
+use std::path::Path;
+
+use super::error::{DirError, bad};
+use super::place::Place;
+use super::record::{Record, RecordError};
+
+/// The newest format of IDENTITY, dated 2026-11.
+pub(crate) const FORMAT: u32 = 1;
+pub(crate) const NAME: &str = "IDENTITY";
+
+/// Which node of which cluster a data directory belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identity {
+    /// The format it was read in; written as the newest one.
+    pub format: u32,
+    /// The cluster; `None` while the node has asked to join and has no answer yet.
+    pub cluster_id: Option<[u8; 16]>,
+    /// The node's id in that cluster.
+    pub node_id: u64,
+    /// Tells this directory from an earlier one of the same node id.
+    pub incarnation: u64,
+    /// The directory itself; filled in by [`DataDir::write_identity`](crate::store::DataDir::write_identity).
+    pub place: Place,
+}
+
+/// All that IDENTITY says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Written {
+    pub(crate) identity: Identity,
+    /// The place of the file; `None` if commit ea948bb wrote it.
+    pub(crate) file: Option<Place>,
+    /// Whether the node has yet to begin the cluster that it was formed with.
+    pub(crate) founds: bool,
+}
+
+impl Written {
+    pub(crate) fn read(dir: &Path) -> Result<Option<Written>, DirError> {
+        let file = dir.join(NAME);
+        let Some(record) = Record::read_up_to(&file, "identity", FORMAT)? else { return Ok(None) };
+        Self::parse(&record).map(Some).map_err(bad(&file))
+    }
+
+    /// Makes this the IDENTITY of `dir`, durably, and returns it with the place of the new file.
+    pub(crate) fn write(self, dir: &Path) -> io::Result<Written> {
+        let Identity { cluster_id, node_id, incarnation, place, .. } = self.identity;
+        let cluster = cluster_id.map_or_else(|| "pending".to_owned(), |id| hex(&id));
+        let mut fields = vec![
+            ("cluster", cluster),
+            ("node", node_id.to_string()),
+            ("incarnation", incarnation.to_string()),
+            ("device", place.device.to_string()),
+            ("inode", place.inode.to_string()),
+            ("born", place.born_ns.to_string()),
+        ];
+        if place.volume != 0 {
+            fields.push(("volume", place.volume.to_string()));
+        }
+        if self.founds {
+            fields.push(("founds", "yes".to_owned()));
+        }
+        let file = Record::new(FORMAT, &fields).write_with_place(&dir.join(NAME), "identity")?;
+        Ok(Written { file: Some(file), ..self })
+    }
+
+    fn parse(record: &Record) -> Result<Written, RecordError> {
+        let cluster_id = match record.text("cluster")? {
+            "pending" => None,
+            id => Some(unhex(id).ok_or(RecordError::Field("cluster"))?),
+        };
+        let identity = Identity {
+            format: record.version,
+            cluster_id,
+            node_id: record.number("node")?,
+            incarnation: record.number("incarnation")?,
+            place: Place {
+                device: record.number("device")?,
+                inode: record.number("inode")?,
+                born_ns: record.number("born")?,
+                volume: record.number_or_0("volume")?,
+            },
+        };
+        Ok(Written { identity, file: record.place()?, founds: record.is_set("founds")? })
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unhex(text: &str) -> Option<[u8; 16]> {
+    let number = u128::from_str_radix(text, 16).ok()?;
+    (text.len() == 32).then(|| number.to_be_bytes())
+}

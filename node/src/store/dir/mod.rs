@@ -1,0 +1,13 @@
+//! The data directory: its lock, and the small files that say whose it is and what it contains.
+
+mod accepted;
+mod ballast;
+mod boots;
+pub(crate) mod data_dir;
+pub(crate) mod error;
+mod events;
+pub(crate) mod identity;
+pub(crate) mod place;
+pub(crate) mod private;
+pub(crate) mod record;
+pub(crate) mod trust;

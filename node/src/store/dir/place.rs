@@ -1,0 +1,142 @@
+//! What tells a file or a directory from every copy of it, across reboots and moves of its disk.
+//!
+//! A [`Place`] is compared by three things:
+//! - the *birth time* (statx(2), `btime`), which the kernel sets when the file is made and no tool
+//!   can change. ext4, XFS and btrfs store it, and overlayfs reports that of the upper layer;
+//! - the *inode number*, on file systems that keep it. overlayfs with layers on several file systems
+//!   gives directories new numbers at each mount (kernel documentation, filesystems/overlayfs.rst,
+//!   "Inode properties"), and FUSE may do so too;
+//! - on btrfs, the *volume*, which tells a snapshot from the subvolume that it was taken of.
+//!
+//! Invariants:
+//! - Device numbers decide nothing: they follow the order in which disks are found, and btrfs and
+//!   overlayfs give them out at each mount.
+//! - Where nothing can be compared, two places count as the same.
+//!
+//! Left out: snapshots and clones of a whole disk, where all of it is the same.
+
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+/// `f_type` of btrfs, statfs(2).
+const BTRFS: u32 = 0x9123_683E;
+/// `f_type` of the file systems that never give a file another inode number: btrfs, bcachefs, ext2 to
+/// ext4, F2FS, tmpfs, XFS and ZFS.
+const KEEP_INODES: [u32; 7] =
+    [BTRFS, 0xCA45_1A4E, 0x0000_EF53, 0xF2F5_2010, 0x0102_1994, 0x5846_5342, 0x2FC1_2FC1];
+
+/// Where a file or a directory lies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Place {
+    /// The device that holds it. Written for commit ea948bb, which compares it; read by nobody.
+    pub device: u64,
+    /// Its inode. Once it is removed, the next one may get the same.
+    pub inode: u64,
+    /// When it was made, in nanoseconds since 1970 by the wall clock of that time; 0 where the file
+    /// system does not say.
+    pub born_ns: u64,
+    /// The subvolume that holds it, as `f_fsid` names it: it follows from ids on the disk. 0 on other
+    /// file systems than btrfs, some of which make it from the number of the device.
+    pub volume: u64,
+}
+
+impl Place {
+    /// The place of the file or directory at `path`.
+    pub(crate) fn of(path: &Path) -> io::Result<Place> {
+        let volume = if has_type(path, &[BTRFS])? { rustix::fs::statvfs(path)?.f_fsid } else { 0 };
+        Ok(Place { volume, ..Place::from(&fs::metadata(path)?) })
+    }
+
+    /// Whether `found`, the place of what is now at `path`, can be this one.
+    pub(crate) fn is_same(&self, found: &Place, path: &Path) -> io::Result<bool> {
+        Ok(self.matches(found, has_type(path, &KEEP_INODES)?))
+    }
+
+    fn matches(&self, found: &Place, keeps_inodes: bool) -> bool {
+        let can_be = |written, found| written == 0 || found == 0 || written == found;
+        can_be(self.born_ns, found.born_ns)
+            && can_be(self.volume, found.volume)
+            && (!keeps_inodes || self.inode == found.inode)
+    }
+}
+
+impl From<&Metadata> for Place {
+    fn from(metadata: &Metadata) -> Place {
+        let born = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let born_ns = born.and_then(|born| u64::try_from(born.as_nanos()).ok()).unwrap_or(0);
+        Place { device: metadata.dev(), inode: metadata.ino(), born_ns, volume: 0 }
+    }
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "inode {}, made at {} ns", self.inode, self.born_ns)?;
+        match self.volume {
+            0 => Ok(()),
+            volume => write!(f, ", volume {volume:016x}"),
+        }
+    }
+}
+
+/// Whether the file at `path` is the one that had this place when it was written; true if that was
+/// not noted.
+pub(crate) fn is_in_place(written: Option<Place>, path: &Path) -> io::Result<bool> {
+    written.map_or(Ok(true), |written| written.is_same(&Place::of(path)?, path))
+}
+
+/// Whether the file system of `path` is one of these.
+fn has_type(path: &Path, types: &[u32]) -> io::Result<bool> {
+    let found = rustix::fs::statfs(path)?.f_type;
+    // The kernel's numbers have 32 bits, its type for them has 64 on most machines.
+    Ok(types.iter().any(|known| i128::from(*known) == i128::from(found)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HERE: Place =
+        Place { device: 64513, inode: 12, born_ns: 1_700_000_000_000_000_001, volume: 7 };
+
+    #[test]
+    fn another_device_number_is_the_same_place() {
+        let rebooted = Place { device: 64514, ..HERE };
+        assert!(HERE.matches(&rebooted, true) && HERE.matches(&rebooted, false));
+    }
+
+    #[test]
+    fn another_birth_time_is_another_place() {
+        let copy = Place { born_ns: HERE.born_ns + 1, ..HERE };
+        assert!(!HERE.matches(&copy, true) && !HERE.matches(&copy, false));
+    }
+
+    #[test]
+    fn inode_numbers_count_where_they_are_kept() {
+        let other = Place { inode: 13, ..HERE };
+        assert!(!HERE.matches(&other, true));
+        assert!(HERE.matches(&other, false), "overlayfs gives directories new ones");
+    }
+
+    #[test]
+    fn a_snapshot_is_another_place() {
+        let snapshot = Place { volume: 8, ..HERE };
+        assert!(!HERE.matches(&snapshot, true) && !HERE.matches(&snapshot, false));
+    }
+
+    #[test]
+    fn where_nothing_can_be_told_nothing_is_refused() {
+        let silent = Place { born_ns: 0, inode: 13, volume: 0, ..HERE };
+        assert!(HERE.matches(&silent, false) && silent.matches(&HERE, false));
+    }
+
+    #[test]
+    fn a_place_is_read_from_the_file_system() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let place = Place::of(temp.path()).expect("look");
+        assert!(place.inode > 0);
+        assert!(place.is_same(&place, temp.path()).expect("look"));
+    }
+}

@@ -1,0 +1,85 @@
+//! Keeps other users out of a data directory: the log and the state contain all data, and the CA's key.
+//!
+//! The root of a volume often belongs to another user, so each file and directory below it protects itself. The
+//! program also sets its umask, which covers the files that sled creates.
+//!
+//! Invariant: only what a node has written is changed, and no link is followed. `admin.credential` is left alone,
+//! because it was always private and the operator may have shared it.
+
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use super::data_dir::{DataDir, is_database};
+
+/// The permissions of the group and of all others.
+const OTHERS: u32 = 0o077;
+/// What a node writes beside the log and the state.
+const FILES: [&str; 9] =
+    ["CURRENT", "EVENTS", "HEARD", "IDENTITY", "INIT", "LIFE", "LOCK", "TRUST", "ballast"];
+
+/// Whether a node writes a file or directory of this name. A crash may leave the `.new` of a small file.
+pub(crate) fn is_of_node(name: &OsStr) -> bool {
+    let name = name.to_str().unwrap_or_default();
+    FILES.contains(&name.strip_suffix(".new").unwrap_or(name)) || is_database(name)
+}
+
+/// Creates a directory that only this user can enter, also below a default ACL, which overrides the umask.
+pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(path)
+}
+
+impl DataDir {
+    /// Takes all permissions from other users, which older releases and copying tools leave them.
+    pub(crate) fn make_private(&self) {
+        // Without an identity, files of these names may be somebody else's.
+        if self.identity().is_some()
+            && let Err(error) = tighten_node(self.path())
+        {
+            tracing::warn!(
+                "other users may be able to read this node's data: {error}; give all files in {} to \
+                 the node's user",
+                self.path().display()
+            );
+        }
+    }
+}
+
+fn tighten_node(root: &Path) -> io::Result<()> {
+    let (mut is_shared, mut tightened) = (false, Ok(()));
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        if is_of_node(&entry.file_name()) {
+            tightened = tightened.and(tighten_tree(&entry.path()));
+        } else {
+            is_shared = true;
+        }
+    }
+    let about = root.metadata()?;
+    if !is_shared && about.uid() == rustix::process::geteuid().as_raw() {
+        tighten(root, &about)?;
+    }
+    tightened
+}
+
+/// Goes on after a failure, and returns the first one.
+fn tighten_tree(path: &Path) -> io::Result<()> {
+    let about = path.symlink_metadata()?;
+    let mut tightened = tighten(path, &about);
+    if about.is_dir() {
+        for entry in fs::read_dir(path)? {
+            tightened = tightened.and(tighten_tree(&entry?.path()));
+        }
+    }
+    tightened
+}
+
+fn tighten(path: &Path, about: &fs::Metadata) -> io::Result<()> {
+    if about.is_symlink() || about.mode() & OTHERS == 0 {
+        return Ok(());
+    }
+    fs::set_permissions(path, Permissions::from_mode(about.mode() & !OTHERS))
+        .map_err(|error| io::Error::new(error.kind(), format!("chmod {}: {error}", path.display())))
+}

@@ -1,0 +1,472 @@
+//! The raft log on disk: the vote and the entries.
+//!
+//! Callers put jobs in a queue and return. One thread takes all that wait, writes them, makes *one* sync and
+//! calls them all back: group commit.
+//!
+//! Invariants:
+//! - `done` is called with success only after a sync that began after the job was written.
+//! - Jobs are written in the order of the calls, so that a crash leaves a prefix of them.
+//! - What [`LogStore::append`] was given can be read at once, before it is durable.
+//! - A log that lacks anything of what was synced is not opened.
+//!
+//! `tip` writes records (`frame`) to the last of the `files`, `replay` reads them when the log is opened, and
+//! `tail` keeps the newest entries in memory.
+
+pub(crate) mod counters;
+#[cfg(test)]
+mod crash;
+mod files;
+mod frame;
+mod replay;
+mod salvage;
+mod summary;
+mod tail;
+mod tip;
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use files::Files;
+pub(super) use frame::{Kind, Record};
+use summary::Summary;
+use tail::{TAIL_BYTES_MAX, Tail};
+pub(super) use tip::Tip;
+
+use super::dir::data_dir::LogFormat;
+use super::queue::{Queue, Thread};
+use super::{DataDir, Done, GroupCommits, StoreError, locked};
+
+/// The longest entry: 60 MiB, far beyond any limit of the layers above.
+const ENTRY_BYTES_MAX: usize = 60 << 20;
+/// How much of the log is read into memory at the start, for followers that lag a little.
+const PRELOAD_BYTES_MAX: usize = 4 << 20;
+
+/// What the log held when it was opened.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogStart {
+    /// The vote as last saved.
+    pub vote: Option<Vec<u8>>,
+    /// The committed position as last written; may be older than what was last saved.
+    pub committed: Option<Vec<u8>>,
+    /// What [`LogStore::purge_to`] was given last.
+    pub purged: Option<Vec<u8>>,
+    /// The index that purge was made to.
+    pub purged_index: Option<u64>,
+    /// The first index the log has.
+    pub first_index: Option<u64>,
+    /// The last index the log has.
+    pub last_index: Option<u64>,
+    /// The last entry.
+    pub last_entry: Option<Bytes>,
+}
+
+/// A handle to the log; clones share it, and dropping the last one is a [`LogStore::shutdown`].
+#[derive(Clone)]
+pub struct LogStore(Arc<Handle>);
+
+struct Handle {
+    shared: Arc<Shared>,
+    writer: Mutex<Option<Thread>>,
+}
+
+struct Shared {
+    files: Arc<Files>,
+    queue: Queue<Job>,
+    /// Locked before the queue, so that jobs are queued in the order in which they change the tail.
+    /// A short section: nothing in it waits.
+    tail: Mutex<Tail>,
+    /// Callbacks of the group that is being written; taken by whoever ends it first, the writer or
+    /// a fault.
+    in_flight: Mutex<Vec<Done>>,
+    group_commits: GroupCommits,
+    /// Keeps the data directory locked.
+    _dir: DataDir,
+}
+
+struct Job {
+    number: u64,
+    records: Vec<Record>,
+    done: Option<Done>,
+}
+
+impl LogStore {
+    /// Opens the log of a data directory, or makes it if the directory never had one.
+    ///
+    /// Migrates a directory of an older release first. The second argument is ignored, and stays for programs
+    /// written against those releases. Blocks for reading and for some syncs.
+    pub fn open(dir: &DataDir, _applied_index: u64) -> Result<(Self, LogStart), StoreError> {
+        Self::open_with(dir, TAIL_BYTES_MAX)
+    }
+
+    pub(super) fn open_with(
+        dir: &DataDir,
+        tail_bytes_max: usize,
+    ) -> Result<(Self, LogStart), StoreError> {
+        super::legacy::migrate(dir)?;
+        let (path, fault) = (dir.log_path(), dir.fault().clone());
+        let tip = match dir.layout().log {
+            LogFormat::Files => replay::open(&path, fault)?,
+            LogFormat::None => Tip::create(&path, fault)?,
+            LogFormat::Sled => unreachable!("the migration has replaced it"),
+        };
+        if dir.layout().log != LogFormat::Files {
+            dir.set_layout(|layout| layout.log = LogFormat::Files)
+                .map_err(StoreError::io("write CURRENT for", &path))?;
+        }
+        let tail = recent(&tip, tail_bytes_max).map_err(StoreError::io("read", &path))?;
+        let start = start_of(tip.summary(), &tail);
+        let shared = Arc::new(Shared {
+            files: tip.files().clone(),
+            queue: Queue::new(),
+            tail: Mutex::new(tail),
+            in_flight: Mutex::new(Vec::new()),
+            group_commits: GroupCommits::default(),
+            _dir: dir.clone(),
+        });
+        let weak = Arc::downgrade(&shared);
+        dir.fault().listen(Box::new(move || {
+            if let Some(shared) = weak.upgrade() {
+                shared.fail_all();
+            }
+        }));
+        let writer = Writer { shared: shared.clone(), tip };
+        let writer = Thread::spawn("store-log", dir.fault().clone(), move || writer.run())
+            .map_err(StoreError::io("start a thread for", &path))?;
+        let handle = Handle { shared, writer: Mutex::new(Some(writer)) };
+        Ok((Self(Arc::new(handle)), start))
+    }
+
+    /// Adds entries, which must follow the log; returns at once.
+    ///
+    /// They can be read when this returns, and are durable when `done` is called with success.
+    pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
+        let entry = |(index, payload)| Record { kind: Kind::Entry, index, payload };
+        self.submit(entries.into_iter().map(entry).collect(), Some(done));
+    }
+
+    /// Replaces the vote; it is durable when `done` is called with success.
+    pub fn save_vote(&self, vote: Vec<u8>, done: Done) {
+        self.submit_one(Kind::Vote, 0, vote, Some(done));
+    }
+
+    /// Replaces the committed position; written with the next other job, without a sync of its own.
+    pub fn save_committed(&self, committed: Vec<u8>) {
+        self.submit_one(Kind::Committed, 0, committed, None);
+    }
+
+    /// Removes the entries from `index` on; durable when `done` is called with success.
+    pub fn truncate_from(&self, index: u64, done: Done) {
+        self.submit_one(Kind::Truncated, index, Vec::new(), Some(done));
+    }
+
+    /// Removes the entries up to `index`, which may be beyond the last, and keeps `purged` as the
+    /// position of the last one removed; durable when `done` is called with success.
+    pub fn purge_to(&self, index: u64, purged: Vec<u8>, done: Done) {
+        self.submit_one(Kind::Purged, index, purged, Some(done));
+    }
+
+    /// The entries of `range` that the log has, from the first one on, until `bytes_max` is used
+    /// up; at least one if there is any.
+    ///
+    /// May block for reading if the range is older than what is in memory.
+    pub fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<(u64, Bytes)>> {
+        let shared = &self.0.shared;
+        let mut found = Vec::new();
+        let mut budget = bytes_max;
+        let mut next = range.start;
+        loop {
+            shared.files.fault().check()?;
+            let until = {
+                let tail = locked(&shared.tail);
+                let log = tail.log();
+                if found.is_empty() {
+                    next = next.max(log.start);
+                }
+                let until = range.end.min(log.end);
+                if next >= until {
+                    return Ok(found);
+                }
+                if next >= tail.first() {
+                    tail.read(next..until, &mut budget, &mut found);
+                    return Ok(found);
+                }
+                until.min(tail.first())
+            };
+            while next < until {
+                let Some(entry) = shared.files.read(next)? else { break };
+                let bytes = entry.len() as u64;
+                if bytes > budget && !found.is_empty() {
+                    return Ok(found);
+                }
+                budget = budget.saturating_sub(bytes);
+                found.push((next, entry));
+                next += 1;
+            }
+            if next < until {
+                shared.check_gone(next)?;
+                if !found.is_empty() {
+                    return Ok(found);
+                }
+            }
+        }
+    }
+
+    /// The first index that is read from memory.
+    pub fn in_memory_from(&self) -> u64 {
+        locked(&self.0.shared.tail).first()
+    }
+
+    /// The first index the log has.
+    pub fn first_index(&self) -> Option<u64> {
+        let log = locked(&self.0.shared.tail).log();
+        (!log.is_empty()).then_some(log.start)
+    }
+
+    /// The last index the log has, durable or not.
+    pub fn last_index(&self) -> Option<u64> {
+        let log = locked(&self.0.shared.tail).log();
+        (!log.is_empty()).then(|| log.end - 1)
+    }
+
+    /// How many bytes the entries of `range` take in the files, with the other records among them.
+    pub fn bytes_in(&self, range: Range<u64>) -> u64 {
+        self.0.shared.files.index().bytes_in(range)
+    }
+
+    /// How long the oldest write has been waiting for its sync; zero if none is.
+    pub fn unsynced_for(&self) -> Duration {
+        self.0.shared.queue.unfinished_for()
+    }
+
+    /// How many syncs the log has made since it was opened.
+    pub fn syncs(&self) -> u64 {
+        self.0.shared.files.syncs()
+    }
+
+    /// How long those syncs took, and how much each of them made durable.
+    pub fn group_commits(&self) -> &GroupCommits {
+        &self.0.shared.group_commits
+    }
+
+    /// The mean time of recent syncs; `None` before the first.
+    pub(crate) fn sync_time(&self) -> Option<std::time::Duration> {
+        self.group_commits().recent()
+    }
+
+    /// Writes what is queued, syncs, and ends the thread; later calls fail.  Blocks.
+    pub fn shutdown(&self) {
+        self.0.shutdown();
+    }
+
+    fn submit_one(&self, kind: Kind, index: u64, payload: Vec<u8>, done: Option<Done>) {
+        self.submit(vec![Record { kind, index, payload: payload.into() }], done);
+    }
+
+    /// Changes the tail and queues the job, as one step.
+    fn submit(&self, records: Vec<Record>, done: Option<Done>) {
+        let shared = &self.0.shared;
+        if let Err(error) = shared.files.fault().check() {
+            return finish(done, Err(error));
+        }
+        if let Err((done, error)) = self.queue_job(records, done) {
+            finish(done, Err(error));
+        } else if shared.files.fault().text().is_some() {
+            // The fault may have come between the check and the push.
+            shared.fail_all();
+        }
+    }
+
+    fn queue_job(
+        &self,
+        records: Vec<Record>,
+        done: Option<Done>,
+    ) -> Result<(), (Option<Done>, io::Error)> {
+        let shared = &self.0.shared;
+        let is_lazy = done.is_none();
+        let mut tail = locked(&shared.tail);
+        let number = tail.next_job();
+        if let Err(cause) = records.iter().try_for_each(|record| change(&mut tail, record, number))
+        {
+            // A caller's mistake that would corrupt the log: nothing goes on.
+            drop(tail);
+            return Err((done, shared.files.fault().fail("change the log", &cause)));
+        }
+        let job = Job { number, records, done };
+        let pushed = if is_lazy { shared.queue.push_lazily(job) } else { shared.queue.push(job) };
+        pushed.map_err(|job| (job.done, io::Error::other("the log is closed")))
+    }
+}
+
+/// Reads the newest entries back.
+fn recent(tip: &Tip, bytes_max: usize) -> io::Result<Tail> {
+    let log = tip.summary().log.clone();
+    let mut tail = Tail::new(log.clone(), bytes_max);
+    let mut bytes = 0;
+    for index in log.rev() {
+        let entry =
+            tip.files().read(index)?.expect("the files were checked to have all of the log");
+        bytes += entry.len();
+        tail.prepend(entry);
+        if bytes >= PRELOAD_BYTES_MAX.min(bytes_max) {
+            break;
+        }
+    }
+    Ok(tail)
+}
+
+fn start_of(summary: &Summary, tail: &Tail) -> LogStart {
+    let log = summary.log.clone();
+    let purged = summary.purged.clone();
+    LogStart {
+        vote: summary.vote.clone(),
+        committed: summary.committed.clone(),
+        purged_index: purged.as_ref().map(|(index, _)| *index),
+        purged: purged.map(|(_, mark)| mark),
+        first_index: (!log.is_empty()).then_some(log.start),
+        last_index: (!log.is_empty()).then(|| log.end - 1),
+        last_entry: tail.last(),
+    }
+}
+
+impl Handle {
+    fn shutdown(&self) {
+        self.shared.queue.close();
+        if let Some(writer) = locked(&self.writer).take() {
+            writer.join(self.shared.files.fault());
+        }
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.shutdown();
+    }
+}
+
+fn change(tail: &mut Tail, record: &Record, job: u64) -> Result<(), String> {
+    let Record { kind, index, ref payload } = *record;
+    match kind {
+        Kind::Entry if payload.len() > ENTRY_BYTES_MAX => {
+            Err(format!("entry {index} has {} bytes", payload.len()))
+        }
+        Kind::Entry => tail.append(index, payload.clone(), job),
+        Kind::Truncated => tail.truncate_from(index),
+        Kind::Purged => {
+            tail.purge_to(index);
+            Ok(())
+        }
+        Kind::Start | Kind::Vote | Kind::Committed => Ok(()),
+    }
+}
+
+/// Whether somebody waits until it is on disk.
+fn needs_sync(record: &Record) -> bool {
+    record.kind != Kind::Committed
+}
+
+impl Shared {
+    /// Checks that an entry that was not found has been purged or truncated since: else it is lost.
+    fn check_gone(&self, index: u64) -> io::Result<()> {
+        let should_be_there = {
+            let tail = locked(&self.tail);
+            tail.log().contains(&index) && index < tail.first()
+        };
+        // A second look, since it may have been replaced between the two.
+        if should_be_there && self.files.read(index)?.is_none() {
+            let fault = self.files.fault();
+            return Err(fault.fail(&format!("read log entry {index}"), &"it is missing"));
+        }
+        Ok(())
+    }
+
+    /// Ends a group: everyone in it gets the same answer.
+    fn finish_group(&self, outcome: &io::Result<()>) {
+        // Under the lock, so that a fault raised before this line cannot be overtaken.
+        let waiting = {
+            let mut in_flight = locked(&self.in_flight);
+            std::mem::take(&mut *in_flight)
+        };
+        for done in waiting {
+            let outcome = match outcome {
+                Ok(()) => self.files.fault().check(),
+                Err(error) => Err(io::Error::other(error.to_string())),
+            };
+            done(outcome);
+        }
+    }
+
+    /// Fails all that waits, without the writer thread, which may wait for a disk that hangs.
+    fn fail_all(&self) {
+        self.queue.close();
+        let queued: VecDeque<Job> = self.queue.take(Some(Duration::ZERO)).jobs;
+        let error = io::Error::other(self.files.fault().text().unwrap_or_default());
+        self.finish_group(&Err(io::Error::other(error.to_string())));
+        for job in queued {
+            finish(job.done, Err(io::Error::other(error.to_string())));
+        }
+    }
+}
+
+fn finish(done: Option<Done>, outcome: io::Result<()>) {
+    if let Some(done) = done {
+        done(outcome);
+    }
+}
+
+/// The thread that writes.
+struct Writer {
+    shared: Arc<Shared>,
+    tip: Tip,
+}
+
+impl Writer {
+    fn run(mut self) {
+        loop {
+            let taken = self.shared.queue.take(None);
+            if self.write_group(taken.jobs).is_err() {
+                self.shared.fail_all();
+                return;
+            }
+            if taken.closed {
+                return;
+            }
+        }
+    }
+
+    /// Writes a group of jobs in order, syncs once, and calls everyone back.
+    fn write_group(&mut self, jobs: VecDeque<Job>) -> io::Result<()> {
+        let Some(last) = jobs.back().map(|job| job.number) else { return Ok(()) };
+        let mut records = Vec::with_capacity(jobs.len());
+        {
+            let mut in_flight = locked(&self.shared.in_flight);
+            for job in jobs {
+                in_flight.extend(job.done);
+                records.extend(job.records);
+            }
+        }
+        let outcome = self.write(&records);
+        if outcome.is_ok() {
+            locked(&self.shared.tail).written(last);
+        }
+        self.shared.finish_group(&outcome);
+        outcome
+    }
+
+    fn write(&mut self, records: &[Record]) -> io::Result<()> {
+        let fault = self.shared.files.fault();
+        fault.check()?;
+        self.tip.write(records).map_err(|error| fault.fail("write the log", &error))?;
+        if records.iter().any(needs_sync) {
+            let began = Instant::now();
+            self.tip.sync().map_err(|error| fault.fail("sync the log", &error))?;
+            let entries = records.iter().filter(|record| record.kind == Kind::Entry).count();
+            self.shared.group_commits.observe(entries, began.elapsed());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,228 @@
+//! Reads a log that `replay` refuses, and repairs it if nothing that matters is lost.
+//!
+//! The stored state replaces the entries that it has applied, so only the later entries and the vote matter.
+//! Damage is of three kinds:
+//!
+//! - One wrong bit in a header is corrected with the header's checksum.
+//! - A wrong payload loses one record, and its header still says which.
+//! - Anything else is a *gap* in the chain of records. It may hide votes, entries and truncations, so nothing from
+//!   before a gap counts as current until a later record says so again.
+//!
+//! Invariants:
+//! - The entries that are returned were together in the log at one time.
+//! - A repaired log has the last vote, and every synced entry after the stored state.
+
+#[cfg(test)]
+mod tests;
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use rustix::fs::{CWD, RenameFlags};
+
+use super::LogStore;
+use super::files::{file_path, numbers};
+use super::frame::{ALIGNED_TO, HEADER_BYTES, Header, Kind, Record, Spot, frame_bytes};
+use super::summary::Summary;
+use super::tip::{Tip, last_synced};
+use crate::store::dir::data_dir::LogFormat;
+use crate::store::dir::record;
+use crate::store::{DataDir, Fault, StoreError};
+
+/// What can be read of a damaged log, from one index on.
+#[derive(Debug, Default)]
+pub(crate) struct Remains {
+    from: u64,
+    /// The entries from that index on, up to the first that is lost.
+    pub(crate) entries: Vec<Bytes>,
+    /// One past the last index that the log had; `None` if that is unknown.
+    pub(crate) end: Option<u64>,
+    /// Whether there was no gap since `entries` began.
+    is_chained: bool,
+    /// `None` if a later vote may be lost.
+    vote: Option<Option<Vec<u8>>>,
+    /// Perhaps not the latest, which is allowed.
+    committed: Option<Vec<u8>>,
+}
+
+impl LogStore {
+    /// Reads the entries from `from` on out of a log that cannot be opened, and changes nothing. `older` gets
+    /// each readable entry before them. Blocks.
+    pub(crate) fn remains(
+        dir: &DataDir,
+        from: u64,
+        older: impl FnMut(u64, &[u8]),
+    ) -> Result<Remains, StoreError> {
+        let path = dir.log_path();
+        if dir.layout().log != LogFormat::Files || !path.is_dir() {
+            return Ok(Remains { from, ..Remains::default() });
+        }
+        read(&path, from, older).map_err(StoreError::io("read", &path))
+    }
+
+    /// Replaces a log that cannot be opened by one that is purged up to the stored state, as by
+    /// [`LogStore::purge_to`]. Returns `false`, and changes nothing, if that would lose anything. Blocks.
+    pub(crate) fn repair(
+        dir: &DataDir,
+        applied_index: u64,
+        purged: Vec<u8>,
+    ) -> Result<bool, StoreError> {
+        let remains = LogStore::remains(dir, applied_index + 1, |_, _| ())?;
+        let Some(records) = remains.into_records(purged) else { return Ok(false) };
+        replace(&dir.log_path(), &records, dir.fault().clone()).map(|()| true)
+    }
+}
+
+impl Remains {
+    /// Whether `entries` reach the end of the log.
+    pub(crate) fn is_complete(&self) -> bool {
+        let reaches = |end| end <= self.from || (self.is_chained && end == self.next());
+        self.end.is_some_and(reaches)
+    }
+
+    fn next(&self) -> u64 {
+        self.from + self.entries.len() as u64
+    }
+
+    /// The records of an equivalent log; `None` if something is lost.
+    fn into_records(self, purged: Vec<u8>) -> Option<Vec<Record>> {
+        let vote = self.vote.clone().filter(|_| self.is_complete())?;
+        let marks = [
+            (Kind::Vote, 0, vote),
+            (Kind::Committed, 0, self.committed),
+            (Kind::Purged, self.from - 1, Some(purged)),
+        ];
+        let marks = marks.into_iter().filter_map(|(kind, index, payload)| {
+            Some(Record { kind, index, payload: payload?.into() })
+        });
+        let entry = |(index, payload)| Record { kind: Kind::Entry, index, payload };
+        Some(marks.chain((self.from..).zip(self.entries).map(entry)).collect())
+    }
+
+    /// Takes in the next record; `payload` is `None` if it is damaged.
+    fn add(&mut self, header: &Header, payload: Option<&[u8]>) {
+        let index = header.index;
+        match header.kind {
+            // It only repeats the records before it.
+            Kind::Start => {
+                if let Some(summary) = payload.and_then(Summary::parse) {
+                    (self.vote, self.committed) = (Some(summary.vote), summary.committed);
+                    self.end = Some(summary.log.end);
+                    self.cut(summary.log.end);
+                }
+            }
+            Kind::Vote => self.vote = payload.map(|vote| Some(vote.to_vec())),
+            Kind::Committed => {
+                self.committed = payload.map(<[u8]>::to_vec).or(self.committed.take());
+            }
+            Kind::Purged => self.end = self.end.map(|end| end.max(index + 1)),
+            Kind::Truncated => {
+                self.end = self.end.map(|end| end.min(index));
+                self.cut(index);
+            }
+            Kind::Entry => {
+                self.end = Some(index + 1);
+                self.cut(index);
+                if self.is_chained && index == self.next() {
+                    self.entries.extend(payload.map(Bytes::copy_from_slice));
+                }
+            }
+        }
+    }
+
+    /// Notes that the log has no entry from `index` on.
+    fn cut(&mut self, index: u64) {
+        let left = index.saturating_sub(self.from);
+        self.entries.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+        self.is_chained |= left == 0;
+    }
+
+    fn gap(&mut self) {
+        (self.end, self.vote, self.is_chained) = (None, None, false);
+    }
+}
+
+fn read(path: &Path, from: u64, mut older: impl FnMut(u64, &[u8])) -> io::Result<Remains> {
+    let (numbers, mut synced) = (numbers(path)?, last_synced(path).unwrap_or_default());
+    let mut remains = Remains { from, ..Remains::default() };
+    // The checksum of the last record, and where it ends.
+    let (mut before, mut end) = (0, Spot::default());
+    for &number in &numbers {
+        let bytes = fs::read(file_path(path, number))?;
+        let mut at = Spot { file: number, offset: 0 };
+        // Only the last file can end with a write that a crash interrupted.
+        let is_last = Some(&number) == numbers.last();
+        if is_last {
+            let witnesses = headers(&bytes, at).map(|(_, header)| header.synced);
+            let offset = witnesses.max().filter(|offset| *offset > 0);
+            synced = offset.map_or(synced, |offset| synced.max(Spot { offset, ..at }));
+        }
+        let was_synced = |at| !is_last || at < synced;
+        while let Some((spot, header)) = next_header(&bytes, at, before, was_synced(at)) {
+            let payload = bytes[spot.offset as usize + HEADER_BYTES..]
+                .get(..header.payload_bytes())
+                .filter(|payload| header.has(payload));
+            let is_stray = header.before != before && header.kind != Kind::Start;
+            if !was_synced(at) && (payload.is_none() || is_stray) {
+                break;
+            }
+            if header.before != before {
+                remains.gap();
+            }
+            remains.add(&header, payload);
+            if let Some(payload) = payload.filter(|_| header.kind == Kind::Entry)
+                && header.index < from
+            {
+                older(header.index, payload);
+            }
+            at.offset = spot.offset + frame_bytes(header.payload_bytes());
+            (before, end) = (header.crc, at);
+        }
+    }
+    if end < synced {
+        remains.gap();
+    }
+    Ok(remains)
+}
+
+/// The header at `at`. If there is none although that place was synced: the corrected header, or else the next
+/// whole one.
+fn next_header(bytes: &[u8], at: Spot, before: u32, was_synced: bool) -> Option<(Spot, Header)> {
+    let found = bytes.get(at.offset as usize..)?.first_chunk::<HEADER_BYTES>()?;
+    let whole = Header::parse(found, at).map(|header| (at, header));
+    if whole.is_some() || !was_synced {
+        return whole;
+    }
+    let flipped = (0..8 * HEADER_BYTES).filter_map(|bit| {
+        let mut flipped = *found;
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        Header::parse(&flipped, at).filter(|header| header.before == before)
+    });
+    flipped.map(|header| (at, header)).chain(headers(bytes, at)).next()
+}
+
+/// All whole headers of a file from `from` on.
+fn headers(bytes: &[u8], from: Spot) -> impl Iterator<Item = (Spot, Header)> {
+    let offsets = (from.offset..).step_by(ALIGNED_TO).take_while(|at| (*at as usize) < bytes.len());
+    offsets.filter_map(move |offset| {
+        let spot = Spot { offset, ..from };
+        Some((spot, Header::parse(&bytes[offset as usize..], spot)?))
+    })
+}
+
+/// Writes a new log beside the old one, and exchanges the two in one step.
+fn replace(path: &Path, records: &[Record], fault: Fault) -> Result<(), StoreError> {
+    let new = path.with_extension("new");
+    let mut tip = Tip::create(&new, fault)?;
+    let replace = move || {
+        tip.write(records)?;
+        tip.sync()?;
+        drop(tip);
+        rustix::fs::renameat_with(CWD, &new, CWD, path, RenameFlags::EXCHANGE)?;
+        record::sync_parent(path)?;
+        fs::remove_dir_all(new)
+    };
+    replace().map_err(StoreError::io("repair", path))
+}

@@ -1,0 +1,473 @@
+//! The bodies of stored objects: values under their BLAKE3 hashes, in the database of a generation and beside it.
+//!
+//! ```text
+//! 03 hash part:u16                  a small body, cut as `rows` says: part 0 is its head
+//! 04 hash                           marks a body that no row names any more, and somebody may still read
+//! large/<hash in hex>               a large body (see `files`), or a small one whose place in the database is damaged
+//! ```
+//!
+//! Bodies are never read into memory as a whole: each is read when somebody asks for it. The marks are
+//! local to this database, and what they mark goes at the next open at the latest.
+//!
+//! Invariants:
+//! - Where there is a head or a file, there is all of the body: parts are written before their head and
+//!   removed after it.
+//! - What is read has the hash it is read under; otherwise that read fails (see [`Damaged`]).
+
+use std::collections::HashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use rustix::io::Errno;
+
+use super::damage::Damaged;
+use super::db::{Changes, Db, Sizes};
+use super::files::Files;
+use super::rows::{self, Head, LARGE_BYTES, ReadError};
+use crate::store::{Fault, StoreError, locked};
+
+/// What a body is found by.
+pub type Hash = [u8; 32];
+/// A body that comes, or without bytes goes.
+pub type BodyChange = (Hash, Option<Arc<[u8]>>);
+
+/// Rows are read from memory, so the cache serves writes, and bodies that are read once in a while.
+pub(crate) const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 2 << 20 };
+const BODIES: u8 = 0x03;
+const MARKS: u8 = 0x04;
+
+/// What a checkpoint does with a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action<'a> {
+    /// It is to be there.
+    Put(&'a [u8]),
+    /// It is to be there, and has been in its file since before the checkpoint.
+    Keep,
+    /// It goes, and is no file.
+    Remove,
+    /// It is to go once nobody reads it any more, or at the next open.
+    Mark,
+}
+
+/// The open database and its files.
+pub(crate) struct Bodies {
+    db: Db,
+    files: Files,
+}
+
+impl Bodies {
+    /// Makes an empty one in `path`, durably; removes what is there.
+    pub(crate) fn create(path: &Path, fault: Fault) -> Result<Self, StoreError> {
+        let db = Db::create(path, SIZES, fault.clone())?;
+        Ok(Self { db, files: Files::open(path, fault)? })
+    }
+
+    /// Opens the one in `path`.
+    pub(crate) fn open(path: &Path, fault: Fault) -> Result<Self, StoreError> {
+        let db = Db::open(path, SIZES, fault.clone())?;
+        Ok(Self { db, files: Files::open(path, fault)? })
+    }
+
+    /// Whether a body goes to a file, which is written before its checkpoint and not with it.
+    pub(crate) fn is_for_file(bytes: &[u8]) -> bool {
+        bytes.len() > LARGE_BYTES
+    }
+
+    pub(crate) fn db(&self) -> &Db {
+        &self.db
+    }
+
+    /// Whether the body is in a file, which no batch can remove.
+    pub(crate) fn is_in_file(&self, hash: &Hash) -> bool {
+        self.files.path_of(&name(hash)).exists()
+    }
+
+    /// Adds an action to the changes of a checkpoint.
+    pub(crate) fn stage(
+        &self,
+        changes: &mut Changes,
+        hash: &Hash,
+        action: Action<'_>,
+    ) -> io::Result<()> {
+        match action {
+            Action::Put(bytes) => self.stage_put(changes, hash, bytes)?,
+            Action::Keep => {}
+            Action::Remove => self.stage_removal(changes, hash)?,
+            Action::Mark => changes.put(mark_key(hash), &[]),
+        }
+        if action != Action::Mark {
+            changes.remove(mark_key(hash));
+        }
+        Ok(())
+    }
+
+    /// Writes a body.  Blocks for the disk if it is for a file.
+    pub(crate) fn put(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
+        let mut changes = Changes::default();
+        self.stage_put(&mut changes, hash, bytes)?;
+        self.db.write(changes)
+    }
+
+    /// Writes a body of any size to a file, which is read in place of its rows. Blocks for the disk.
+    pub(crate) fn put_file(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
+        self.files.write(&name(hash), bytes)
+    }
+
+    fn stage_put(&self, changes: &mut Changes, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
+        // A write to a damaged page would stop the node, again after each restart.
+        if Self::is_for_file(bytes) || self.keys_of(hash)?.is_none() {
+            return self.put_file(hash, bytes);
+        }
+        let cut = rows::cut(bytes);
+        (1..).zip(cut.parts).for_each(|(part, row)| changes.put(body_key(hash, part), row));
+        changes.put(body_key(hash, 0), &cut.head);
+        Ok(())
+    }
+
+    /// Rows in a damaged page stay until the next generation.
+    fn stage_removal(&self, changes: &mut Changes, hash: &Hash) -> io::Result<()> {
+        self.keys_of(hash)?.into_iter().flatten().for_each(|key| changes.remove(key));
+        Ok(())
+    }
+
+    /// The keys of a body's rows; none if their place in the database is damaged.
+    fn keys_of(&self, hash: &Hash) -> io::Result<Option<Vec<Vec<u8>>>> {
+        let rows = self.db.range(&body_key(hash, 0), &body_key(hash, u16::MAX));
+        match rows.map(|row| row.map(|(key, _)| key.to_vec())).collect() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
+            keys => keys.map(Some),
+        }
+    }
+
+    /// Gives another generation the file of a body without copying it; false if that cannot be done.
+    pub(crate) fn share_file(&self, hash: &Hash, to: &Self) -> bool {
+        self.files.share(&name(hash), &to.files)
+    }
+
+    /// Makes what is in files durable before a checkpoint tells of it.
+    pub(crate) fn sync_files(&self) -> io::Result<()> {
+        self.files.sync()
+    }
+
+    /// Makes everything durable that was done before this call.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.files.sync()?;
+        self.db.sync()
+    }
+
+    /// Removes marked bodies, and then their marks.
+    pub(crate) fn remove(&self, hashes: &[Hash]) -> io::Result<()> {
+        for hash in hashes {
+            self.remove_value(hash)?;
+        }
+        // Without its mark, a file that came back would stay for ever.
+        self.files.sync()?;
+        hashes.iter().try_for_each(|hash| self.db.remove(&mark_key(hash)))
+    }
+
+    /// Removes all that is marked.
+    pub(crate) fn remove_marked(&self) -> io::Result<()> {
+        let hash_of =
+            |key: &[u8]| key[1..].try_into().map_err(|_| io::Error::other("a mark has no hash"));
+        let marks = self.db.range(&[MARKS], &[MARKS + 1]);
+        let marked = marks.map(|row| hash_of(&row?.0)).collect::<io::Result<Vec<Hash>>>()?;
+        self.remove(&marked)
+    }
+
+    /// Reads a body and checks its hash; none if it is not there.
+    ///
+    /// An error of the kind `InvalidData` is about this body only; see [`Damaged`].
+    pub(crate) fn read(&self, hash: &Hash) -> io::Result<Option<Vec<u8>>> {
+        let (mut path, mut found) = self.read_file(&name(hash))?;
+        if found.is_none()
+            && let Some(head) = self.db.get(&body_key(hash, 0))?
+        {
+            (path, found) = (self.db.path().to_owned(), Some(self.join(hash, &head)?));
+        }
+        if found.as_ref().is_some_and(|bytes| blake3::hash(bytes).as_bytes() != hash) {
+            let cause = "its content does not match its hash".to_owned();
+            return Err(Damaged { path, cause }.into());
+        }
+        Ok(found)
+    }
+
+    /// A small body, from its rows.
+    fn join(&self, hash: &Hash, head: &[u8]) -> io::Result<Vec<u8>> {
+        let part = |part| -> Result<_, ReadError> { Ok(self.db.get(&body_key(hash, part))?) };
+        let joined = Head::parse(head).map_err(ReadError::Row).and_then(|head| head.join(part));
+        joined.map_err(|error| match error {
+            ReadError::Io(error) => error,
+            ReadError::Row(error) => self.db.damaged(error),
+        })
+    }
+
+    /// A large body, if there is one of this name, and where it is.
+    fn read_file(&self, name: &str) -> io::Result<(PathBuf, Option<Vec<u8>>)> {
+        let path = self.files.path_of(name);
+        match self.files.try_read(name) {
+            Ok(found) => Ok((path, found)),
+            Err(error) if is_passing(&error) => Err(error),
+            Err(error) => Err(Damaged { path, cause: error.to_string() }.into()),
+        }
+    }
+
+    /// Removes a body, but not its mark.
+    pub(crate) fn remove_value(&self, hash: &Hash) -> io::Result<()> {
+        let mut changes = Changes::default();
+        self.stage_removal(&mut changes, hash)?;
+        self.db.write(changes)?;
+        self.files.remove(&name(hash))
+    }
+}
+
+/// Whether an error is about this process at this moment, and not about what is on disk.
+fn is_passing(error: &io::Error) -> bool {
+    let passing = [Errno::MFILE, Errno::NFILE, Errno::NOMEM];
+    passing.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+}
+
+fn body_key(hash: &Hash, part: u16) -> Vec<u8> {
+    [&[BODIES][..], hash, &part.to_be_bytes()].concat()
+}
+
+fn mark_key(hash: &Hash) -> Vec<u8> {
+    [&[MARKS][..], hash].concat()
+}
+
+fn name(hash: &Hash) -> String {
+    blake3::Hash::from_bytes(*hash).to_hex().to_string()
+}
+
+/// Where bodies can be read: those that wait for a checkpoint, and the databases.
+pub(crate) struct Readable(Mutex<Inner>);
+
+struct Inner {
+    /// Each with the applied index that brought it last.
+    waiting: HashMap<Hash, (Arc<[u8]>, u64)>,
+    /// The one in use first, then those before it that somebody may still read.
+    stores: Vec<Arc<Bodies>>,
+}
+
+impl Readable {
+    pub(crate) fn new(bodies: Arc<Bodies>) -> Readable {
+        Readable(Mutex::new(Inner { waiting: HashMap::new(), stores: vec![bodies] }))
+    }
+
+    /// Makes bodies readable that wait for a checkpoint.
+    pub(crate) fn add(&self, bodies: &[BodyChange], applied_index: u64) {
+        let mut inner = self.lock();
+        for (hash, bytes) in bodies {
+            if let Some(bytes) = bytes {
+                inner.waiting.insert(*hash, (bytes.clone(), applied_index));
+            }
+        }
+    }
+
+    /// Forgets what a checkpoint has brought into the database.
+    pub(crate) fn written(&self, applied_index: u64) {
+        self.lock().waiting.retain(|_, (_, index)| *index > applied_index);
+    }
+
+    /// Forgets a body that is in its file, unless it has come once more since.
+    pub(crate) fn is_in_file(&self, hash: &Hash, applied_index: u64) {
+        let mut inner = self.lock();
+        if inner.waiting.get(hash).is_some_and(|(_, index)| *index <= applied_index) {
+            inner.waiting.remove(hash);
+        }
+    }
+
+    /// Reads from another generation's first.
+    pub(crate) fn prefer(&self, bodies: Arc<Bodies>) {
+        self.lock().stores.insert(0, bodies);
+    }
+
+    /// Reads no more from those that nobody needs.
+    pub(crate) fn forget(&self, bodies: &Arc<Bodies>) {
+        self.lock().stores.retain(|readable| !Arc::ptr_eq(readable, bodies));
+    }
+
+    /// Reads a body and checks its hash; none if it is nowhere.
+    pub(crate) fn read(&self, hash: &Hash) -> io::Result<Option<Arc<[u8]>>> {
+        let stores = {
+            let inner = self.lock();
+            if let Some((bytes, _)) = inner.waiting.get(hash) {
+                return Ok(Some(bytes.clone()));
+            }
+            inner.stores.clone()
+        };
+        // Damaged in one of them, it may be whole in another.
+        let mut damaged = None;
+        for bodies in stores {
+            match bodies.read(hash) {
+                Ok(Some(bytes)) => return Ok(Some(bytes.into())),
+                Ok(None) => {}
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => damaged = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        damaged.map_or(Ok(None), Err)
+    }
+
+    /// What to say of a body that is nowhere although a state names it.
+    pub(crate) fn missing(&self, hash: &Hash) -> Damaged {
+        let stores = &self.lock().stores;
+        let path = stores.first().map(|bodies| bodies.db.path().to_owned());
+        Damaged { path: path.unwrap_or_default(), cause: format!("body {} is missing", name(hash)) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        locked(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rows::ROW_BYTES_MAX;
+    use super::*;
+
+    fn made(temp: &tempfile::TempDir) -> Bodies {
+        let fault = Fault::new(Arc::new(|_| {}));
+        Bodies::create(&temp.path().join("bodies"), fault).expect("create")
+    }
+
+    fn body(bytes: usize) -> (Hash, Vec<u8>) {
+        let body: Vec<u8> = (0..bytes).map(|at| u8::try_from(at % 251).expect("small")).collect();
+        (*blake3::hash(&body).as_bytes(), body)
+    }
+
+    fn carry_out(bodies: &Bodies, hash: &Hash, action: Action<'_>) {
+        let mut changes = Changes::default();
+        bodies.stage(&mut changes, hash, action).expect("stage");
+        bodies.db.commit(changes).expect("commit");
+    }
+
+    /// How many rows and files there are.
+    fn count(bodies: &Bodies) -> (usize, usize) {
+        let rows = bodies.db.range(&[BODIES], &[MARKS + 1]).count();
+        (rows, bodies.files.names().expect("names").len())
+    }
+
+    #[test]
+    fn bodies_of_every_critical_size_come_back_and_go_without_a_rest() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let bodies = made(&temp);
+        let in_rows = [0, 1, ROW_BYTES_MAX - 12, ROW_BYTES_MAX + 1, LARGE_BYTES];
+        for bytes in in_rows.into_iter().chain([LARGE_BYTES + 1, 512 << 10]) {
+            let (hash, body) = body(bytes);
+            for _ in 0..2 {
+                carry_out(&bodies, &hash, Action::Mark);
+                carry_out(&bodies, &hash, Action::Put(&body));
+            }
+            let rows = 1 + rows::cut(&body).parts.count();
+            let expected = if bytes > LARGE_BYTES { (0, 1) } else { (rows, 0) };
+            assert_eq!(count(&bodies), expected, "{bytes} bytes");
+            assert!(bodies.read(&hash).expect("read") == Some(body));
+            carry_out(&bodies, &hash, Action::Mark);
+            bodies.remove_marked().expect("remove");
+            assert_eq!((bodies.read(&hash).expect("read"), count(&bodies)), (None, (0, 0)));
+        }
+    }
+
+    #[test]
+    fn a_body_that_is_in_use_again_is_no_longer_marked() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let bodies = made(&temp);
+        let (hash, body) = body(LARGE_BYTES + 1);
+        bodies.put(&hash, &body).expect("put");
+        carry_out(&bodies, &hash, Action::Mark);
+        carry_out(&bodies, &hash, Action::Keep);
+        bodies.remove_marked().expect("remove");
+        assert!(bodies.read(&hash).expect("read") == Some(body));
+    }
+
+    #[test]
+    fn damage_is_about_one_body() {
+        for bytes in [100, LARGE_BYTES + 1] {
+            let temp = tempfile::tempdir().expect("a directory");
+            let bodies = made(&temp);
+            let (hash, mut damaged) = body(bytes);
+            damaged[7] ^= 1;
+            bodies.put(&hash, &damaged).expect("put");
+            let (whole_hash, whole) = body(bytes + 1);
+            bodies.put(&whole_hash, &whole).expect("put");
+            let error = bodies.read(&hash).expect_err("damaged");
+            assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+            let path = temp.path().join("bodies");
+            assert!(error.to_string().starts_with(&path.display().to_string()), "{error}");
+            assert!(bodies.read(&whole_hash).expect("read") == Some(whole));
+            bodies.sync().expect("it is no fault of the whole store");
+        }
+    }
+
+    #[test]
+    fn damage_in_the_database_is_about_one_body() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let path = temp.path().join("bodies");
+        let small = [0xA5; ROW_BYTES_MAX / 2];
+        let hash = *blake3::hash(&small).as_bytes();
+        let bodies = made(&temp);
+        bodies.put(&hash, &small).expect("put");
+        // The engine takes damage in its last segments for the end of its log.
+        for number in 1..800 {
+            let (hash, more) = body(ROW_BYTES_MAX / 2 + number);
+            bodies.put(&hash, &more).expect("put");
+        }
+        bodies.sync().expect("sync");
+        drop(bodies);
+        let open = || Bodies::open(&path, Fault::new(Arc::new(|_| {}))).expect("open");
+        // From then on the engine knows where it is without reading it.
+        drop(open());
+        let file = path.join("db");
+        let mut database = std::fs::read(&file).expect("read");
+        // The engine may have written it more than once.
+        for chunk in database.chunks_mut(1024).filter(|chunk| chunk.iter().all(|b| *b == 0xA5)) {
+            chunk[0] ^= 1;
+        }
+        std::fs::write(&file, database).expect("write");
+
+        let bodies = open();
+        let error = bodies.read(&hash).map(|found| found.is_some()).expect_err("damaged");
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+        carry_out(&bodies, &hash, Action::Remove);
+        carry_out(&bodies, &hash, Action::Put(&small));
+        assert!(
+            bodies.read(&hash).expect("it is in a file now").is_some_and(|found| found == small)
+        );
+        bodies.sync().expect("it is no fault of the whole store");
+    }
+
+    #[test]
+    fn what_is_damaged_in_one_generation_is_read_from_another() {
+        let temps = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let [old, new] = [0, 1].map(|at| Arc::new(made(&temps[at])));
+        let (hash, bytes) = body(10);
+        old.put(&hash, &bytes).expect("put");
+        new.put(&hash, b"damaged").expect("put");
+        let readable = Readable::new(old.clone());
+        readable.prefer(new);
+        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
+        readable.forget(&old);
+        assert_eq!(readable.read(&hash).expect_err("damaged").kind(), io::ErrorKind::InvalidData);
+    }
+
+    #[test]
+    fn what_waits_is_read_until_it_is_written() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let bodies = Arc::new(made(&temp));
+        let readable = Readable::new(bodies.clone());
+        let (hash, bytes) = body(10);
+        readable.add(&[(hash, Some(Arc::from(&*bytes)))], 5);
+        readable.add(&[(hash, None)], 6);
+        readable.written(4);
+        readable.is_in_file(&hash, 4);
+        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
+        readable.written(5);
+        assert_eq!(readable.read(&hash).expect("read"), None);
+        readable.add(&[(hash, Some(Arc::from(&*bytes)))], 7);
+        readable.is_in_file(&hash, 7);
+        assert_eq!(readable.read(&hash).expect("read"), None);
+        bodies.put(&hash, &bytes).expect("put");
+        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
+    }
+}

@@ -1,0 +1,174 @@
+//! Builds a new generation of the state: from a snapshot, from the state in use, or from an older format.
+//!
+//! It goes into a directory of its own, `state-<n>`, which does not count until CURRENT names it. A crash at any
+//! point leaves the old state, or the new one complete.
+//!
+//! Invariants:
+//! - What is handed back was synced, and its rows and bodies were read back and compared with what came in.
+//! - If anything fails, or the building is dropped, the directory is removed, here or at the next open.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::bodies::{Bodies, Hash};
+use super::db::Changes;
+use super::generation::{Generation, check_row, discard};
+use super::table::Table;
+use crate::store::{DataDir, StoreError};
+
+/// How many bytes are written between two syncs. A long sync would delay those of the log.
+const STEP_BYTES: usize = 512 << 10;
+
+/// Called after each step; an error ends the building.
+pub(crate) type Pause = Box<dyn FnMut() -> io::Result<()> + Send>;
+
+/// A generation of the state in the making.
+pub struct Building {
+    /// None once it is finished.
+    generation: Option<Generation>,
+    rows: Tally,
+    bodies: BTreeSet<Hash>,
+    steps: Steps,
+}
+
+struct Steps {
+    bytes: usize,
+    pause: Pause,
+}
+
+impl Building {
+    /// Blocks for some syncs.
+    pub(crate) fn begin(dir: &DataDir, number: u64, pause: Pause) -> io::Result<Building> {
+        let generation = Some(Generation::create(dir, number).map_err(StoreError::into_io)?);
+        let steps = Steps { bytes: 0, pause };
+        Ok(Building { generation, rows: Tally::default(), bodies: BTreeSet::new(), steps })
+    }
+
+    /// Takes a body in, and gives its hash.  Blocks for the disk.
+    pub fn put_body(&mut self, bytes: &[u8]) -> io::Result<Hash> {
+        let hash = *blake3::hash(bytes).as_bytes();
+        if self.bodies.insert(hash) {
+            check_row(&hash, bytes.len()).map_err(io::Error::other)?;
+            self.generation().bodies.put(&hash, bytes)?;
+            self.wrote(bytes.len())?;
+        }
+        Ok(hash)
+    }
+
+    /// The hashes of the bodies that were taken in.
+    pub fn bodies(&self) -> &BTreeSet<Hash> {
+        &self.bodies
+    }
+
+    /// Takes a body from another generation. One that is damaged or missing there will be missing here.
+    pub(crate) fn copy_body(&mut self, from: &Bodies, hash: &Hash) -> io::Result<()> {
+        if from.share_file(hash, &self.generation().bodies) {
+            return self.wrote(size_of::<Hash>());
+        }
+        match from.read(hash) {
+            Ok(Some(bytes)) => self.put_body(&bytes).map(drop),
+            Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
+            Ok(None) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn remove_body(&mut self, hash: &Hash) -> io::Result<()> {
+        self.bodies.remove(hash);
+        self.generation().bodies.remove_value(hash)
+    }
+
+    /// Takes a row in, once for each key.
+    pub(crate) fn put_row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        check_row(key, value.len()).map_err(io::Error::other)?;
+        self.rows.add(key, value);
+        self.change_row(key, Some(value))
+    }
+
+    /// Replaces or removes a row, after [`Building::verify`].
+    pub(crate) fn change_row(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        let (generation, mut changes) = (self.generation(), Changes::default());
+        generation.table.stage(&mut changes, key, value);
+        generation.bodies.db().write(changes)?;
+        self.wrote(key.len() + value.map_or(0, <[u8]>::len))
+    }
+
+    /// Reads back what was taken in.
+    pub(crate) fn verify(&mut self) -> io::Result<()> {
+        let store = self.generation().bodies.clone();
+        store.sync()?;
+        let mut found = Tally::default();
+        Table::read(store.db(), |(key, value)| {
+            found.add(&key, &value);
+            self.steps.count(key.len() + value.len(), || Ok(()))
+        })?;
+        if found != self.rows {
+            let rows = &self.rows;
+            return Err(io::Error::other(format!(
+                "{rows:?} was written, but {found:?} was read back"
+            )));
+        }
+        for hash in &self.bodies {
+            let body =
+                store.read(hash)?.ok_or_else(|| io::Error::other("a body cannot be read back"))?;
+            self.steps.count(body.len(), || Ok(()))?;
+        }
+        Ok(())
+    }
+
+    /// Takes no more pauses.
+    pub(crate) fn hurry(&mut self) {
+        self.steps.pause = Box::new(|| Ok(()));
+    }
+
+    /// Makes it durable as the state at `applied_index`.
+    pub(crate) fn finish(mut self, applied_index: u64) -> io::Result<Generation> {
+        self.generation().commit(Changes::default(), applied_index)?;
+        Ok(self.generation.take().expect("only this function takes it"))
+    }
+
+    fn wrote(&mut self, bytes: usize) -> io::Result<()> {
+        let generation = self.generation.as_ref().expect("only `finish` takes it");
+        self.steps.count(bytes, || generation.bodies.sync())
+    }
+
+    fn generation(&mut self) -> &mut Generation {
+        self.generation.as_mut().expect("only `finish` takes it")
+    }
+}
+
+impl Drop for Building {
+    fn drop(&mut self) {
+        if let Some(generation) = self.generation.take() {
+            let path = generation.bodies.db().path().to_owned();
+            drop(generation);
+            discard(&path);
+        }
+    }
+}
+
+impl Steps {
+    /// Counts bytes; calls `end` and pauses if they complete a step.
+    fn count(&mut self, bytes: usize, end: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.bytes += bytes;
+        if self.bytes < STEP_BYTES {
+            return Ok(());
+        }
+        self.bytes = 0;
+        end().and_then(|()| (self.pause)())
+    }
+}
+
+/// Counts rows, and sums their checksums in a way that does not depend on their order.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Tally {
+    rows: u64,
+    sum: u64,
+}
+
+impl Tally {
+    fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.rows += 1;
+        let pair = u64::from(crc32fast::hash(key)) << 32 | u64::from(crc32fast::hash(value));
+        self.sum = self.sum.wrapping_add(pair);
+    }
+}

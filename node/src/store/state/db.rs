@@ -1,0 +1,460 @@
+//! One sled database with the guards it needs to keep its promises.
+//!
+//! What is guarded, and why:
+//! - *Opening.*  A crash while sled writes its snapshot leaves `snap.*.generating`, after which it
+//!   reports corruption for ever: such files are deleted first.  If it still does, all of `snap.*`
+//!   go (they are a cache).  If it still does, the database is refused.
+//! - *Syncing.*  [`Db::sync`] flushes, which syncs by way of [`sync`], and then syncs
+//!   once more through our own handle, which also sees write-back errors that sled only logs.
+//! - *Creating.*  sled syncs neither its `conf` nor any directory; [`Db::create`] does.
+//! - *Reading back.*  After `kill -9` the rows that are read may be in the page cache only, so
+//!   opening ends with a sync. After a failed sync they may stay there, so opening begins without it.
+//! - *Hanging.*  When a write on one of sled's own threads fails, a flush may wait for ever: a
+//!   watch thread looks for such errors.
+//!
+//! sled's periodic flusher is off, because it syncs even when nothing was written. sled also reuses space
+//! without it, as a part of its writes.
+//!
+//! Invariant: rows and batches written by one thread are recovered as a prefix, in the order of the calls.
+//! (sled's recovery stops at the first hole of its log; both guards of syncing keep that true.)
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::damage::Damaged;
+use super::rows;
+use crate::store::dir::{private, record};
+use crate::store::{Fault, StoreError, sync};
+
+/// How long a database closed by this very process may still hold its file lock.
+const LOCK_WAIT: Duration = Duration::from_secs(5);
+const LOCK_RETRY: Duration = Duration::from_millis(10);
+/// A row that every database has from its creation on.
+const MARK: &[u8] = b"\x00holdfast";
+/// The format of the database's rows, dated 2026-11.
+const MARKED: u8 = 1;
+/// Bounds how long a flush that sled leaves hanging after a failed write goes unnoticed.
+const WATCH_EVERY: Duration = Duration::from_millis(250);
+
+/// How large a database's parts are, in bytes.
+///
+/// Memory follows from both. sled writes segments in the background, however many there are: some
+/// wait for the disk at a time, each with a buffer of this size.
+#[derive(Clone, Copy)]
+pub(crate) struct Sizes {
+    /// A power of two, and for good: the database remembers it. A quarter of it bounds a tree node, of
+    /// 17 rows or of 257 keys (see [`rows`]).
+    pub(crate) segment: usize,
+    /// Of pages in memory; it is exceeded, see [`rows`].
+    pub(crate) cache: u64,
+}
+
+/// Rows to write and to remove, in order.
+#[derive(Default)]
+pub(crate) struct Changes(Vec<(Vec<u8>, Option<sled::IVec>)>);
+
+impl Changes {
+    pub(crate) fn put(&mut self, key: Vec<u8>, row: &[u8]) {
+        debug_assert!(row.len() <= rows::ROW_BYTES_MAX, "a row of {} bytes", row.len());
+        self.0.push((key, Some(row.into())));
+    }
+
+    pub(crate) fn remove(&mut self, key: Vec<u8>) {
+        self.0.push((key, None));
+    }
+}
+
+/// An open database: its default tree and a way to make it durable.
+pub(crate) struct Db {
+    tree: sled::Db,
+    /// Our own handle to the data file; kept open, since the kernel tells each open file once about
+    /// a failed write-back.
+    file: File,
+    path: PathBuf,
+    fault: Fault,
+    /// Ends the watch thread when it is dropped.
+    _alive: Arc<()>,
+}
+
+impl Db {
+    /// Makes a new database in `path`, durably; removes what is there.
+    pub(crate) fn create(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
+        if path.exists() {
+            fs::remove_dir_all(path).map_err(StoreError::io("remove", path))?;
+        }
+        private::create_dir(path).map_err(StoreError::io("create directory", path))?;
+        let db = Self::open_unmarked(path, sizes, fault)?;
+        db.insert(MARK, &[MARKED])
+            .and_then(|()| db.sync())
+            .map_err(StoreError::io("write", path))?;
+        let conf = path.join("conf");
+        File::open(&conf).and_then(|f| f.sync_all()).map_err(StoreError::io("sync", &conf))?;
+        let blobs = path.join("blobs");
+        record::sync_dir(&blobs).map_err(StoreError::io("sync", &blobs))?;
+        record::sync_dir(path).map_err(StoreError::io("sync", path))?;
+        record::sync_parent(path).map_err(StoreError::io("sync the directory above", path))?;
+        Ok(db)
+    }
+
+    /// Opens the database in `path`, which must have been made by [`Db::create`].
+    ///
+    /// If its first row is gone, the engine has found nothing it could read and begun anew.
+    pub(crate) fn open(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
+        reload(&path.join("db")).map_err(StoreError::io("read", path))?;
+        let db = Self::open_unmarked(path, sizes, fault)?;
+        match db.get(MARK).map_err(StoreError::read(path))?.as_deref() {
+            Some(&[MARKED]) => Ok(db),
+            Some(mark) => {
+                let found = mark.first().copied().unwrap_or(0);
+                Err(StoreError::NewerFormat { path: path.to_owned(), found, supported: MARKED })
+            }
+            None => Err(StoreError::read(path)(db.damaged("its first row is missing"))),
+        }
+    }
+
+    fn open_unmarked(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
+        if !path.is_dir() {
+            return Err(StoreError::Missing { path: path.to_owned() });
+        }
+        let config = sled::Config::new()
+            .path(path)
+            .segment_size(sizes.segment)
+            .flush_every_ms(None)
+            .cache_capacity(sizes.cache);
+        let tree = open_recovering(path, &config)?;
+        let data = path.join("db");
+        let file = File::open(&data).map_err(StoreError::io("open", &data))?;
+        let alive = Arc::new(());
+        watch(config, fault.clone(), Arc::downgrade(&alive));
+        let db = Self { tree, file, path: path.to_owned(), fault, _alive: alive };
+        db.sync().map_err(StoreError::io("sync", path))?;
+        record::sync_dir(path).map_err(StoreError::io("sync", path))?;
+        Ok(db)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Reads a row. Damage is no fault, but an error of the kind `InvalidData`: other rows may be whole.
+    pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>> {
+        self.tree.get(key).map_err(|error| self.read_error(&error))
+    }
+
+    pub(crate) fn damaged(&self, cause: impl std::fmt::Display) -> io::Error {
+        Damaged { path: self.path.clone(), cause: cause.to_string() }.into()
+    }
+
+    fn read_error(&self, error: &sled::Error) -> io::Error {
+        if is_damage(error) { self.damaged(error) } else { self.fail("read", error) }
+    }
+
+    /// What the file system has given to the database, in bytes.
+    pub(crate) fn disk_bytes(&self) -> io::Result<u64> {
+        let about = self.file.metadata().map_err(|error| self.fail("look at", &error))?;
+        Ok(about.blocks() * 512)
+    }
+
+    /// Rows in the order of their keys. Damage is no fault, as in [`Db::get`].
+    pub(crate) fn range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl DoubleEndedIterator<Item = io::Result<(sled::IVec, sled::IVec)>> + '_ {
+        self.tree.range(from..to).map(|row| row.map_err(|error| self.read_error(&error)))
+    }
+
+    /// Writes a row; what one thread writes is recovered in order, as a prefix.
+    pub(crate) fn insert(&self, key: &[u8], row: &[u8]) -> io::Result<()> {
+        debug_assert!(row.len() <= rows::ROW_BYTES_MAX, "a row of {} bytes", row.len());
+        self.tree.insert(key, row).map(drop).map_err(|error| self.fail("write", &error))
+    }
+
+    pub(crate) fn remove(&self, key: &[u8]) -> io::Result<()> {
+        self.tree.remove(key).map(drop).map_err(|error| self.fail("write", &error))
+    }
+
+    /// Writes changes one by one; a crash may leave a prefix of them.
+    pub(crate) fn write(&self, changes: Changes) -> io::Result<()> {
+        changes.0.into_iter().try_for_each(|(key, row)| match row {
+            Some(row) => {
+                self.tree.insert(key, row).map(drop).map_err(|error| self.fail("write", &error))
+            }
+            None => self.remove(&key),
+        })
+    }
+
+    /// Writes changes durably: all or nothing. Reads of all databases in the process wait while sled applies
+    /// them, but not for the sync.
+    pub(crate) fn commit(&self, changes: Changes) -> io::Result<()> {
+        let (mut batch, count) = (sled::Batch::default(), changes.0.len());
+        for (key, row) in changes.0 {
+            match row {
+                Some(row) => batch.insert(key, row),
+                None => batch.remove(key),
+            }
+        }
+        self.fault.check()?;
+        self.tree.apply_batch(batch).map_err(|error| self.fail("write", &error))?;
+        self.sync()?;
+        self.free_memory(count)
+    }
+
+    /// Lets sled free the pages that a batch of so many changes has replaced.
+    ///
+    /// It uses crossbeam-epoch, which frees 512 objects at every 128th call, two such rounds late. A batch is one
+    /// call, so without these reads each row that was ever written would keep about 3 KiB.
+    fn free_memory(&self, changes: usize) -> io::Result<()> {
+        (0..changes + 4 * 128).try_for_each(|_| self.get(MARK).map(drop))
+    }
+
+    /// Makes everything written before this call durable; blocks for the disk.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.fault.check()?;
+        self.tree.flush().map_err(|error| self.fail("flush", &error))?;
+        // Not the times, which would cost a journal commit.
+        sync::data(&self.file).map_err(|error| self.fail("sync", &error))?;
+        // A sync that failed on one of the engine's own threads was seen by that thread only.
+        self.fault.check()
+    }
+
+    fn fail(&self, action: &str, error: &dyn std::fmt::Display) -> io::Error {
+        self.fault.fail(&format!("{action} {}", self.path.display()), error)
+    }
+}
+
+impl Drop for Db {
+    fn drop(&mut self) {
+        if self.fault.text().is_some() {
+            // Closing would write again, after which nobody could tell what is on disk.
+            std::mem::forget(self.tree.clone());
+        }
+    }
+}
+
+/// Replaces the page cache of a file by what the disk has.
+///
+/// After a failed sync, the kernel may keep pages that it never wrote and take them for written (see
+/// [`sync::rewrite`]). Reading the file once, in order, is faster than sled's scattered reads from the disk.
+fn reload(path: &Path) -> io::Result<()> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?,
+    };
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    io::copy(&mut io::BufReader::with_capacity(1 << 20, file), &mut io::sink()).map(drop)
+}
+
+/// Opens `path`, dropping caches that a crash may have spoilt.
+fn open_recovering(path: &Path, config: &sled::Config) -> Result<sled::Db, StoreError> {
+    remove_snapshots(path, true).map_err(StoreError::io("remove stale snapshots in", path))?;
+    let error = match open_unlocked(config) {
+        Err(error) if is_damage(&error) => error,
+        outcome => return outcome.map_err(|error| refused(path, error)),
+    };
+    tracing::warn!(path = %path.display(), %error, "opening again without the engine's snapshot");
+    remove_snapshots(path, false).map_err(StoreError::io("remove snapshots in", path))?;
+    open_unlocked(config).map_err(|error| refused(path, error))
+}
+
+/// Opens, waiting for this process's own earlier database there to let go of its file.
+///
+/// Other processes are kept out by the lock of the data directory.
+fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
+    let give_up = Instant::now() + LOCK_WAIT;
+    loop {
+        match config.open() {
+            Err(sled::Error::Io(error))
+                if error.to_string().contains("could not acquire lock")
+                    && Instant::now() < give_up =>
+            {
+                thread::sleep(LOCK_RETRY);
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+fn is_damage(error: &sled::Error) -> bool {
+    matches!(error, sled::Error::Corruption { .. } | sled::Error::ReportableBug(_))
+        || matches!(error, sled::Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof)
+}
+
+fn refused(path: &Path, error: sled::Error) -> StoreError {
+    match error {
+        sled::Error::Io(source) => {
+            StoreError::Io { action: "open database", path: path.to_owned(), source }
+        }
+        error @ (sled::Error::Unsupported(_)
+        | sled::Error::CollectionNotFound(_)
+        | sled::Error::ReportableBug(_)
+        | sled::Error::Corruption { .. }) => {
+            StoreError::Corrupt { path: path.to_owned(), cause: error.to_string() }
+        }
+    }
+}
+
+/// Deletes sled's snapshots of its page table: all, or only those it was still writing.
+fn remove_snapshots(path: &Path, only_unfinished: bool) -> io::Result<()> {
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        if name.starts_with("snap.") && (!only_unfinished || name.ends_with(".generating")) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    record::sync_dir(path)
+}
+
+/// Raises the fault for errors on sled's own threads, until the database is dropped.
+///
+/// `config` shares sled's error cell without keeping the database open.
+fn watch(config: sled::Config, fault: Fault, alive: Weak<()>) {
+    let look = move || {
+        while alive.strong_count() > 0 {
+            if let Err(error) = config.global_error() {
+                fault.fail("write in the background", &error);
+            }
+            // Also raises what only a failed sync itself has recorded.
+            if fault.text().is_some() {
+                return;
+            }
+            thread::sleep(WATCH_EVERY);
+        }
+    };
+    let spawned = thread::Builder::new().name("store-watch".to_owned()).spawn(look);
+    if let Err(error) = spawned {
+        tracing::warn!(%error, "cannot start the thread that watches the store; a failed disk may hang this node");
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::collections::BTreeSet;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::store::state::bodies::SIZES;
+
+    pub(in crate::store) fn fault() -> Fault {
+        Fault::new(Arc::new(|_| {}))
+    }
+
+    /// A new database, in `db` below the directory.
+    pub(in crate::store) fn made() -> (tempfile::TempDir, Db) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let db = Db::create(&dir.path().join("db"), SIZES, fault()).expect("create");
+        (dir, db)
+    }
+
+    /// A closed database with one row.
+    fn closed() -> (tempfile::TempDir, PathBuf) {
+        let (dir, db) = made();
+        db.insert(b"key", b"row").expect("insert");
+        db.sync().expect("sync");
+        (dir, db.path.clone())
+    }
+
+    fn assert_whole(path: &Path) {
+        let db = Db::open(path, SIZES, fault()).expect("open");
+        assert_eq!(db.get(b"key").expect("get").as_deref(), Some(&b"row"[..]));
+    }
+
+    #[test]
+    fn an_unfinished_snapshot_is_deleted_before_opening() {
+        let (_dir, path) = closed();
+        let stale = path.join("snap.7FFFFFFFFFFFFFFF.generating");
+        fs::write(&stale, b"half a snapshot").expect("write");
+        assert_whole(&path);
+        assert!(!stale.exists());
+    }
+
+    #[test]
+    fn a_damaged_snapshot_is_dropped() {
+        let (_dir, path) = closed();
+        fs::write(path.join("snap.7FFFFFFFFFFFFFFF"), b"not a snapshot at all").expect("write");
+        assert_whole(&path);
+    }
+
+    #[test]
+    fn a_damaged_database_is_refused_and_never_replaced() {
+        let (_dir, path) = closed();
+        for entry in fs::read_dir(&path).expect("list") {
+            let file = entry.expect("entry").path();
+            if file.is_file() && !file.ends_with("conf") {
+                fs::write(&file, vec![0xA5; 1 << 16]).expect("overwrite");
+            }
+        }
+        for _ in 0..2 {
+            let error = Db::open(&path, SIZES, fault()).err().expect("refused");
+            assert_eq!(error.code(), "store-damaged");
+        }
+    }
+
+    #[test]
+    fn each_sync_is_a_real_one() {
+        let (_dir, path) = closed();
+        let db = Db::open(&path, SIZES, fault()).expect("open");
+        let real = sync::count();
+        db.insert(b"key", b"another row").expect("insert");
+        db.sync().expect("sync");
+        assert!(sync::count() > real);
+    }
+
+    /// sled writes the buffers of a batch in any order, so a crash may leave any of its blocks.
+    #[test]
+    fn a_torn_batch_is_recovered_whole_or_not_at_all() {
+        const ROWS: u32 = 3_000;
+        const BLOCK: usize = 4096;
+        let (dir, db) = made();
+        let commit = |value: u8| {
+            let mut changes = Changes::default();
+            (0..ROWS)
+                .for_each(|row| changes.put((1 << 24 | row).to_be_bytes().into(), &[value; 400]));
+            db.commit(changes).expect("commit");
+            fs::read(db.path.join("db")).expect("read")
+        };
+        // Until segments are used a second time.
+        let mut before = (0..8).map(commit).reduce(|_, last| last).expect("eight");
+        let after = commit(8);
+        before.resize(before.len().max(after.len()), 0);
+        let blocks = after.chunks(BLOCK).zip(before.chunks(BLOCK)).enumerate();
+        let changed: Vec<usize> =
+            blocks.filter(|(_, (new, old))| new != old).map(|(at, _)| at).collect();
+        assert!(changed.len() * BLOCK > SIZES.segment, "the batch spans segments");
+        let mut random = StdRng::seed_from_u64(1);
+        let mut outcomes = BTreeSet::new();
+        for case in 0..24 {
+            let from = random.random_range(0..changed.len());
+            let lost = match case % 4 {
+                _ if case == 0 => &[],
+                0 => &changed[from..],
+                1 => &changed[..=from],
+                _ => &changed[from..=from],
+            };
+            let mut left = after.clone();
+            for block in lost {
+                let bytes = block * BLOCK..after.len().min((block + 1) * BLOCK);
+                left[bytes.clone()].copy_from_slice(&before[bytes]);
+            }
+            let copy = dir.path().join(format!("crash-{case}"));
+            fs::create_dir_all(copy.join("blobs")).expect("create");
+            fs::copy(db.path.join("conf"), copy.join("conf")).expect("copy");
+            fs::write(copy.join("db"), left).expect("write");
+            let found = Db::open(&copy, SIZES, fault()).expect("open");
+            let values: Vec<u8> =
+                found.range(&[1], &[2]).map(|row| row.expect("read").1[0]).collect();
+            assert!(values == [values[0]; ROWS as usize], "case {case}: a part of the batch");
+            outcomes.insert(values[0]);
+        }
+        assert_eq!(outcomes, [7, 8].into());
+    }
+}

@@ -1,0 +1,92 @@
+//! One generation of the state: a sled database with rows (see `table`) and small bodies, and the files of large
+//! bodies (see `bodies`).
+//!
+//! Invariant: a checkpoint is one batch, so the database has the rows and bodies of exactly one applied index.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::Row;
+use super::bodies::Bodies;
+use super::db::{Changes, Db};
+use super::rows;
+use super::table::Table;
+use crate::store::{DataDir, StoreError};
+
+/// The key of the applied index, which has 8 bytes, big-endian.
+const APPLIED: &[u8] = b"\x00applied";
+/// The longest key: far above any name.
+const KEY_BYTES_MAX: usize = 8 << 10;
+
+/// An open generation.
+pub(crate) struct Generation {
+    pub(crate) table: Table,
+    /// Has the database, and is shared with readers.
+    pub(crate) bodies: Arc<Bodies>,
+    pub(crate) number: u64,
+    /// That of the last checkpoint.
+    pub(crate) applied_index: u64,
+}
+
+impl Generation {
+    /// Makes an empty one, durably.
+    pub(crate) fn create(dir: &DataDir, number: u64) -> Result<Self, StoreError> {
+        let bodies = Arc::new(Bodies::create(&dir.state_path(number), dir.fault().clone())?);
+        Ok(Self { table: Table::default(), bodies, number, applied_index: 0 })
+    }
+
+    /// Opens one and reads its rows; removes the bodies that nobody can read any more.
+    pub(crate) fn open(dir: &DataDir, number: u64) -> Result<(Self, Vec<Row>), StoreError> {
+        let path = dir.state_path(number);
+        let bodies = Arc::new(Bodies::open(&path, dir.fault().clone())?);
+        let mut rows = Vec::new();
+        let each = |row| {
+            rows.push(row);
+            Ok(())
+        };
+        let table = Table::read(bodies.db(), each).map_err(StoreError::read(&path))?;
+        rows.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let applied_index = applied_index(bodies.db()).map_err(StoreError::read(&path))?;
+        bodies.remove_marked().map_err(StoreError::read(&path))?;
+        Ok((Self { table, bodies, number, applied_index }, rows))
+    }
+
+    /// Writes changes and the applied index that they lead to, durably: all or nothing.
+    pub(crate) fn commit(&mut self, mut changes: Changes, applied_index: u64) -> io::Result<()> {
+        changes.put(APPLIED.to_vec(), &applied_index.to_be_bytes());
+        self.bodies.sync_files()?;
+        self.bodies.db().commit(changes)?;
+        self.applied_index = applied_index;
+        Ok(())
+    }
+}
+
+/// The applied index in a database of rows; 0 before the first checkpoint.
+pub(crate) fn applied_index(db: &Db) -> io::Result<u64> {
+    let Some(bytes) = db.get(APPLIED)? else { return Ok(0) };
+    let bytes =
+        bytes.as_ref().try_into().map_err(|_| db.damaged("the applied index is not 8 bytes"));
+    Ok(u64::from_be_bytes(bytes?))
+}
+
+pub(crate) fn check_row(key: &[u8], value_bytes: usize) -> Result<(), String> {
+    if key.len() > KEY_BYTES_MAX {
+        return Err(format!("key is {} bytes; the limit is {KEY_BYTES_MAX}", key.len()));
+    }
+    if value_bytes > rows::VALUE_BYTES_MAX {
+        return Err(format!(
+            "value is {value_bytes} bytes; the limit is {}",
+            rows::VALUE_BYTES_MAX
+        ));
+    }
+    Ok(())
+}
+
+/// Removes the directory of a generation that is not in use.
+pub(crate) fn discard(path: &Path) {
+    if let Err(error) = fs::remove_dir_all(path) {
+        tracing::warn!(path = %path.display(), %error, "cannot remove an old state; the next start removes it");
+    }
+}

@@ -1,0 +1,420 @@
+//! The replicated state on disk: its rows, and the bodies that they name.
+//!
+//! The state in memory is the truth while a node runs, and the log makes it durable: this database
+//! only saves replaying the whole log.  So writes are collected, newest value per key, and go out
+//! as *checkpoints*: everything up to one applied entry, all or nothing.
+//!
+//! Bodies are not in memory: they are read from here, by hash.  A reader pins the state whose bodies
+//! it reads (see [`Pins`]); what it names stays readable until the pin goes, also over an install.
+//!
+//! Invariants:
+//! - Once opened, the database holds the rows of exactly one applied index, never part of an entry,
+//!   and every body that they name.
+//! - [`StateStore::synced_index`] never runs ahead of what a power cut leaves.
+//! - Memory is bounded: [`StateStore::write`] waits while too much is queued.
+//! - A body that is handed out has the hash that was asked for. Reading one that is damaged or missing
+//!   fails, and nothing else does.
+
+pub(crate) mod bodies;
+pub(crate) mod building;
+pub(crate) mod damage;
+pub(crate) mod db;
+pub(crate) mod files;
+pub(crate) mod generation;
+pub(crate) mod rewrite;
+pub(crate) mod rows;
+mod table;
+mod writer;
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::RecvTimeoutError;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use holdfast_machine::grouped;
+
+use super::pins::Pins;
+use super::queue::{LOOK_EVERY, Queue, Thread};
+use super::{DataDir, Done, StoreError, legacy, locked};
+use bodies::{BodyChange, Hash, Readable};
+use building::Building;
+use damage::Damage;
+use generation::{Generation, check_row};
+use rewrite::Contents;
+use rows::LARGE_BYTES;
+use writer::Writer;
+
+/// Key and value of a row.
+pub type Row = (Arc<[u8]>, Arc<[u8]>);
+
+/// A change of a row.
+#[derive(Debug, Clone)]
+pub struct RowChange {
+    /// Its key.
+    pub key: Arc<[u8]>,
+    /// Its new value, unless it was removed.
+    pub value: Option<Arc<[u8]>>,
+    /// Whether there was no such row before.
+    pub is_new: bool,
+}
+
+/// How much may wait for the thread, in bytes of rows and weight of bodies.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
+/// A byte of a body counts as much as so many of rows. Rows are in memory anyway, and waiting costs
+/// them little; bodies are to take little of it, so few of them fill the queue.
+const BODY_WEIGHT: usize = 8;
+const CONTAINER_BYTES: usize = 64;
+
+/// A handle to the state; clones share it, and dropping the last one is a
+/// [`StateStore::shutdown`].
+#[derive(Clone)]
+pub struct StateStore(Arc<Handle>);
+
+struct Handle {
+    shared: Arc<Shared>,
+    writer: Mutex<Option<Thread>>,
+}
+
+pub(super) struct Shared {
+    pub(super) dir: DataDir,
+    pub(super) queue: Queue<Job>,
+    pub(super) synced_index: AtomicU64,
+    pub(super) checkpoints: AtomicU64,
+    /// Of the writes that the thread has yet to take in.
+    pub(super) queued_bytes: AtomicU64,
+    /// What the database takes on the disk.
+    pub(super) disk_bytes: AtomicU64,
+    /// Callbacks that wait for the checkpoint that is being written.
+    pub(super) in_flight: Mutex<Vec<Done>>,
+    pub(super) readable: Readable,
+    pub(super) damage: Damage,
+    pub(super) pins: Pins,
+    /// The number of the next generation that is built.
+    pub(super) next_generation: AtomicU64,
+}
+
+pub(super) enum Job {
+    Write {
+        rows: Vec<RowChange>,
+        bodies: Vec<BodyChange>,
+        header: Row,
+        applied_index: u64,
+        bytes: u64,
+        weight: usize,
+    },
+    Sync(Done),
+    Swap(Box<Generation>, Done),
+    Mend(Hash, Arc<[u8]>, Done),
+    Rewrite {
+        state: Box<dyn Contents>,
+        spare_bytes: u64,
+    },
+}
+
+impl StateStore {
+    /// A body that is larger takes a file, and with that an inode.
+    pub const FILE_BYTES_MIN: u64 = LARGE_BYTES as u64;
+
+    /// Opens the state of a data directory and reads all rows, or makes an empty state if the
+    /// directory never had one. Migrates a directory of an older release first.
+    ///
+    /// The rows come in key order, the header row among them.  Blocks for reading and some syncs.
+    pub fn open(dir: &DataDir) -> Result<(Self, Vec<Row>), StoreError> {
+        legacy::migrate(dir)?;
+        let number = dir.layout().generation;
+        let (generation, rows) = if number == 0 {
+            let generation = Generation::create(dir, 1)?;
+            dir.set_layout(|layout| layout.generation = 1)
+                .map_err(StoreError::io("write CURRENT in", dir.path()))?;
+            (generation, Vec::new())
+        } else {
+            damage::loading(&dir.state_path(number), || Generation::open(dir, number))?
+        };
+        let (pins, disk_bytes) = (Pins::default(), generation.bodies.db().disk_bytes());
+        let applied_index = generation.applied_index;
+        pins.publish(applied_index);
+        let shared = Arc::new(Shared {
+            dir: dir.clone(),
+            queue: Queue::new(),
+            synced_index: AtomicU64::new(applied_index),
+            checkpoints: AtomicU64::new(0),
+            queued_bytes: AtomicU64::new(0),
+            disk_bytes: AtomicU64::new(disk_bytes.map_err(StoreError::io("look at", dir.path()))?),
+            in_flight: Mutex::new(Vec::new()),
+            readable: Readable::new(generation.bodies.clone()),
+            damage: Damage::default(),
+            pins,
+            next_generation: AtomicU64::new(generation.number + 1),
+        });
+        let weak = Arc::downgrade(&shared);
+        dir.fault().listen(Box::new(move || {
+            if let Some(shared) = weak.upgrade() {
+                shared.fail_all();
+            }
+        }));
+        let writer = Writer::new(shared.clone(), generation);
+        let writer = Thread::spawn("store-state", dir.fault().clone(), move || writer.run())
+            .map_err(StoreError::io("start a thread for", dir.path()))?;
+        let handle = Handle { shared, writer: Mutex::new(Some(writer)) };
+        Ok((Self(Arc::new(handle)), rows))
+    }
+
+    /// Writes the changes of the entries up to `applied_index`, the bodies that came and went with
+    /// them, and the header row that goes with them, as one.
+    ///
+    /// Returns before anything is on disk, but blocks while too much is queued.  Fails if the store
+    /// has failed, or if a key is longer than 8 KiB.
+    pub fn write(
+        &self,
+        rows: Vec<RowChange>,
+        bodies: Vec<BodyChange>,
+        header_row: Row,
+        applied_index: u64,
+    ) -> io::Result<()> {
+        let shared = &self.0.shared;
+        let fault = shared.dir.fault();
+        fault.check()?;
+        for RowChange { key, value, .. } in &rows {
+            check_row(key, value.as_ref().map_or(0, |value| value.len()))
+                .map_err(|cause| fault.fail("write a state row", &cause))?;
+        }
+        for (hash, bytes) in &bodies {
+            check_row(hash, bytes.as_ref().map_or(0, |bytes| bytes.len()))
+                .map_err(|cause| fault.fail("write a body", &cause))?;
+        }
+        shared.readable.add(&bodies, applied_index);
+        let (bytes, weight) =
+            (weight(&rows, &bodies, 1) as u64, weight(&rows, &bodies, BODY_WEIGHT));
+        shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let job = Job::Write { rows, bodies, header: header_row, applied_index, bytes, weight };
+        let pushed = shared.queue.push_bounded(job, weight, QUEUE_BYTES_MAX);
+        pushed.map_err(|_| shared.closed())
+    }
+
+    /// Whether so much waits for the disk that [`StateStore::write`] would block.
+    pub fn is_full(&self) -> bool {
+        self.0.shared.queue.is_full(QUEUE_BYTES_MAX)
+    }
+
+    /// How many bytes of rows and bodies wait for the disk, apart from the few that the next checkpoint has
+    /// collected.
+    pub fn unsynced_bytes(&self) -> u64 {
+        self.0.shared.queued_bytes.load(Ordering::Relaxed)
+    }
+
+    /// How long [`StateStore::write`] has been waiting for the disk; zero if it is not.
+    pub fn full_for(&self) -> Duration {
+        self.0.shared.queue.full_for()
+    }
+
+    /// Who reads which state: whoever publishes one says so there, and whoever reads bodies pins it.
+    pub fn pins(&self) -> &Pins {
+        &self.0.shared.pins
+    }
+
+    /// A body that a pinned state names.  Blocks for the disk.
+    ///
+    /// Its hash has been checked.  An error of the kind `InvalidData` says that this node's copy of
+    /// the body is damaged or missing; all else can still be read.
+    pub fn body(&self, hash: &Hash) -> io::Result<Arc<[u8]>> {
+        let shared = &self.0.shared;
+        shared.dir.fault().check()?;
+        let read = shared.readable.read(hash);
+        let body = read.and_then(|body| body.ok_or_else(|| shared.readable.missing(hash).into()));
+        shared.damage.note(hash, &body);
+        body
+    }
+
+    /// Whether the last read of this body found its copy damaged.
+    pub fn is_damaged(&self, hash: &Hash) -> bool {
+        self.0.shared.damage.is_known(hash)
+    }
+
+    /// The bodies whose last read found their copy damaged.
+    pub fn damaged(&self) -> Vec<Hash> {
+        self.0.shared.damage.known()
+    }
+
+    /// Stores a body again if this node's copy is known to be damaged; it is durable when `done` is called with
+    /// success.
+    pub fn mend_body(&self, bytes: Arc<[u8]>, done: Done) {
+        let hash = *blake3::hash(&bytes).as_bytes();
+        if self.is_damaged(&hash) {
+            self.0.shared.submit(Job::Mend(hash, bytes, done))
+        } else {
+            done(Ok(()))
+        }
+    }
+
+    /// Calls `listener` with the text of each damaged body that is met; it must not block.
+    pub fn on_damage(&self, listener: Box<dyn Fn(&str) + Send + Sync>) {
+        self.0.shared.damage.listen(listener);
+    }
+
+    /// The last applied index that is durable in this database; the log may be purged to it.
+    pub fn synced_index(&self) -> u64 {
+        self.0.shared.synced_index.load(Ordering::Acquire)
+    }
+
+    /// Makes a checkpoint of everything written before this call; it is durable when `done` is
+    /// called with success.
+    pub fn sync(&self, done: Done) {
+        self.0.shared.submit(Job::Sync(done));
+    }
+
+    /// How many checkpoints were made since the state was opened.
+    pub fn checkpoints(&self) -> u64 {
+        self.0.shared.checkpoints.load(Ordering::Relaxed)
+    }
+
+    /// What the database takes on the disk, in bytes, as of the last checkpoint. Large bodies are not in it.
+    pub fn disk_bytes(&self) -> u64 {
+        self.0.shared.disk_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Writes a clone of the state to a new generation, which takes less space, while writes go on. Gives up
+    /// before less than `spare_bytes` are free on the disk.
+    ///
+    /// Does nothing if that is under way, or if `state` is not that of the last write.
+    pub fn rewrite(&self, state: Box<dyn Contents>, spare_bytes: u64) {
+        self.0.shared.submit(Job::Rewrite { state, spare_bytes });
+    }
+
+    /// Fails as `StorageFull` if writing so many bytes would leave less than `spare_bytes` free on the disk.
+    pub(crate) fn check_room(&self, bytes: u64, spare_bytes: u64) -> io::Result<()> {
+        let (free, needed) = (self.0.shared.dir.free_bytes()?, bytes.saturating_add(spare_bytes));
+        if free >= needed {
+            return Ok(());
+        }
+        let [needed, free] = [needed, free].map(grouped);
+        let what =
+            format!("a new copy of the state needs {needed} free bytes; the disk has {free}");
+        Err(io::Error::new(io::ErrorKind::StorageFull, what))
+    }
+
+    /// Begins another state, to be filled and then installed.  Blocks for some syncs.
+    pub fn build(&self) -> io::Result<Building> {
+        let shared = &self.0.shared;
+        shared.dir.fault().check()?;
+        let number = shared.next_generation.fetch_add(1, Ordering::Relaxed);
+        Building::begin(&shared.dir, number, Box::new(|| Ok(())))
+    }
+
+    /// Replaces everything by a state that was taken at `applied_index`: these rows, and the bodies
+    /// that are in `building` already.
+    ///
+    /// All is read back and compared, synced, and put in place by one rename: after a crash, or an
+    /// error, the old state is there or the new one.  An error of `rows` itself leaves the old state
+    /// in use.  Blocks for all of this; nothing may be written from before this call until it returns.
+    pub fn install(
+        &self,
+        mut building: Building,
+        rows: impl Iterator<Item = io::Result<Row>>,
+        header_row: Row,
+        applied_index: u64,
+    ) -> io::Result<()> {
+        let shared = &self.0.shared;
+        shared.dir.fault().check()?;
+        for row in rows.chain([Ok(header_row)]) {
+            let (key, value) = row?;
+            building.put_row(&key, &value)?;
+        }
+        building.verify()?;
+        let generation = building.finish(applied_index)?;
+        let (send, receive) = std::sync::mpsc::channel();
+        let done: Done = Box::new(move |outcome| {
+            // The receiver is below; it gives up only after a fault.
+            let _ = send.send(outcome);
+        });
+        shared.submit(Job::Swap(Box::new(generation), done));
+        loop {
+            match receive.recv_timeout(LOOK_EVERY) {
+                Ok(outcome) => return outcome,
+                Err(RecvTimeoutError::Timeout) => shared.dir.fault().check()?,
+                Err(RecvTimeoutError::Disconnected) => return Err(shared.closed()),
+            }
+        }
+    }
+
+    /// Makes a last checkpoint and ends the thread; later calls fail.  Blocks.
+    ///
+    /// The database is closed when the last clone is dropped.
+    pub fn shutdown(&self) {
+        self.0.shutdown();
+    }
+}
+
+impl Handle {
+    fn shutdown(&self) {
+        self.shared.queue.close();
+        if let Some(writer) = locked(&self.writer).take() {
+            writer.join(self.shared.dir.fault());
+        }
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.shutdown();
+    }
+}
+
+impl Shared {
+    fn submit(&self, job: Job) {
+        if let Err(job) = self.queue.push(job) {
+            job.finish(Err(self.closed()));
+        } else if self.dir.fault().text().is_some() {
+            self.fail_all();
+        }
+    }
+
+    pub(super) fn closed(&self) -> io::Error {
+        let text = self.dir.fault().text();
+        io::Error::other(text.unwrap_or_else(|| "the state store is closed".to_owned()))
+    }
+
+    /// Ends what waits for a checkpoint.
+    pub(super) fn finish(&self, outcome: &io::Result<()>) {
+        let waiting = std::mem::take(&mut *locked(&self.in_flight));
+        for done in waiting {
+            done(match outcome {
+                Ok(()) => self.dir.fault().check(),
+                Err(error) => Err(io::Error::other(error.to_string())),
+            });
+        }
+    }
+
+    /// Fails all that waits, without the writer thread, which may hang in the engine.
+    pub(super) fn fail_all(&self) {
+        self.queue.close();
+        let queued = self.queue.take(Some(Duration::ZERO)).jobs;
+        self.finish(&Err(self.closed()));
+        for job in queued {
+            job.finish(Err(self.closed()));
+        }
+    }
+}
+
+impl Job {
+    pub(super) fn finish(self, outcome: io::Result<()>) {
+        match self {
+            Self::Write { .. } | Self::Rewrite { .. } => {}
+            Self::Sync(done) | Self::Swap(_, done) | Self::Mend(_, _, done) => done(outcome),
+        }
+    }
+}
+
+/// What a write costs if a byte of a body counts `body_weight` times.
+fn weight(rows: &[RowChange], bodies: &[BodyChange], body_weight: usize) -> usize {
+    let of_body = |(hash, bytes): &BodyChange| {
+        row_weight(hash, None) + bytes.as_ref().map_or(0, |bytes| bytes.len() * body_weight)
+    };
+    let of_row = |row: &RowChange| row_weight(&row.key, row.value.as_deref());
+    rows.iter().map(of_row).sum::<usize>() + bodies.iter().map(of_body).sum::<usize>()
+}
+
+/// What a row costs that waits for the disk, with something for its containers.
+pub(super) fn row_weight(key: &[u8], value: Option<&[u8]>) -> usize {
+    key.len() + value.map_or(0, <[u8]>::len) + CONTAINER_BYTES
+}

@@ -1,0 +1,263 @@
+//! Gives back the space that sled has taken and no longer needs.
+//!
+//! sled fills free parts of its file again, but hardly ever shortens it. So a thread builds a new generation from
+//! a clone of the state, while checkpoints go on in the old one, and then adds what those have changed.
+//!
+//! Invariants:
+//! - The clone is the state of a checkpoint, and the changes of every later checkpoint are noted.
+//! - The new generation has only bodies that its rows name. Readers of an earlier state read the old one.
+//! - The copy ends before the disk has less free space than it was told to leave.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::bodies::{Bodies, Hash};
+use super::building::{Building, Pause};
+use super::generation::Generation;
+use crate::store::{DataDir, locked};
+
+/// The longest pause. Giving up waits for it.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// More than one step of a building takes on the disk.
+const STEP_ROOM_BYTES: u64 = 8 << 20;
+/// How often the thread adds the changes since its last round. The rest is left to the writer.
+const ROUNDS_MAX: usize = 8;
+/// So few changes take the writer no longer than a checkpoint.
+const FEW_CHANGES: usize = 4096;
+
+/// Takes the key and the value of a row.
+pub type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
+
+/// All that a state consists of.
+pub trait Contents: Send {
+    /// The index of its last entry.
+    fn applied_index(&self) -> u64;
+    /// Calls `each` with every row, the header row among them.
+    fn rows(&self, each: &mut EachRow<'_>) -> io::Result<()>;
+    /// Calls `each` with the hash of every body that the rows name.
+    fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()>;
+}
+
+/// A new generation that is being written.
+pub(crate) struct Rewrite {
+    thread: JoinHandle<io::Result<Building>>,
+    since: Arc<Mutex<Since>>,
+    is_given_up: Arc<AtomicBool>,
+}
+
+/// What checkpoints have changed, and the new generation does not have yet.
+#[derive(Default)]
+pub(crate) struct Since {
+    pub(crate) rows: BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>,
+    /// Whether a row names the body now.
+    pub(crate) bodies: BTreeMap<Hash, bool>,
+}
+
+impl Rewrite {
+    /// Begins to copy a state whose bodies are in `old`, and leaves `spare_bytes` free on the disk.
+    pub(crate) fn begin(
+        dir: DataDir,
+        number: u64,
+        state: Box<dyn Contents>,
+        old: Arc<Bodies>,
+        spare_bytes: u64,
+    ) -> io::Result<Self> {
+        let (since, is_given_up) = (Arc::<Mutex<Since>>::default(), Arc::<AtomicBool>::default());
+        let (noted, mut pause) =
+            (since.clone(), pause(dir.clone(), spare_bytes, is_given_up.clone()));
+        let build = move || {
+            pause()?;
+            let mut building = Building::begin(&dir, number, pause)?;
+            state.rows(&mut |key, value| building.put_row(key, value))?;
+            state.bodies(&mut |hash| building.copy_body(&old, hash))?;
+            drop(state);
+            building.verify()?;
+            for _ in 0..ROUNDS_MAX {
+                let since = std::mem::take(&mut *locked(&noted));
+                if since.add_to(&mut building, &old)? < FEW_CHANGES {
+                    break;
+                }
+            }
+            Ok(building)
+        };
+        let thread = thread::Builder::new().name("store-rewrite".to_owned()).spawn(build)?;
+        Ok(Self { thread, since, is_given_up })
+    }
+
+    /// Notes the changes of a checkpoint that is durable.
+    pub(crate) fn note(&self, change: impl FnOnce(&mut Since)) {
+        change(&mut locked(&self.since));
+    }
+
+    /// Whether [`Rewrite::finish`] would not wait for the thread.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    /// Returns the new generation, which has everything that `old` has.
+    pub(crate) fn finish(self, old: &Generation) -> io::Result<Generation> {
+        let mut building =
+            self.thread.join().map_err(|_| io::Error::other("its thread has panicked"))??;
+        building.hurry();
+        locked(&self.since).add_to(&mut building, &old.bodies)?;
+        building.finish(old.applied_index)
+    }
+
+    /// Removes what was copied.
+    pub(crate) fn give_up(self) {
+        self.is_given_up.store(true, Ordering::Relaxed);
+        // Either outcome has dropped the building.
+        drop(self.thread.join());
+    }
+}
+
+impl Since {
+    /// Returns how many changes there were.
+    fn add_to(&self, building: &mut Building, old: &Bodies) -> io::Result<usize> {
+        for (key, value) in &self.rows {
+            building.change_row(key, value.as_deref())?;
+        }
+        for (hash, is_named) in &self.bodies {
+            if *is_named { building.copy_body(old, hash)? } else { building.remove_body(hash)? }
+        }
+        Ok(self.rows.len() + self.bodies.len())
+    }
+}
+
+/// Leaves half of the time to others, and looks whether the copy may go on.
+fn pause(dir: DataDir, spare_bytes: u64, is_given_up: Arc<AtomicBool>) -> Pause {
+    let mut began = Instant::now();
+    Box::new(move || {
+        thread::sleep(began.elapsed().min(PAUSE_MAX));
+        began = Instant::now();
+        if is_given_up.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        if dir.free_bytes()? < spare_bytes.saturating_add(STEP_ROOM_BYTES) {
+            let what = format!("it would leave less than {spare_bytes} bytes free on the disk");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, what));
+        }
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::store::BodyChange;
+    use crate::store::state::{Row, RowChange, StateStore};
+    use crate::store::tests::Modelled;
+
+    const BODIES: u32 = 1_000;
+    const LEFT: u32 = 10;
+    const BODY_BYTES: usize = 20_000;
+
+    fn open(path: &Path) -> (StateStore, Vec<Row>) {
+        let dir = DataDir::open(path, Arc::new(|fault| panic!("{fault}"))).expect("a directory");
+        StateStore::open(&dir).expect("open")
+    }
+
+    fn header(index: u64) -> Row {
+        (Arc::from([0_u8]), Arc::from(index.to_be_bytes()))
+    }
+
+    /// One for the database, or every hundredth one for a file.
+    fn body(number: u32) -> (Hash, Arc<[u8]>) {
+        let mut bytes = vec![7; if number.is_multiple_of(100) { 200_000 } else { BODY_BYTES }];
+        bytes[..4].copy_from_slice(&number.to_le_bytes());
+        (*blake3::hash(&bytes).as_bytes(), bytes.into())
+    }
+
+    fn write(state: &StateStore, index: u64, bodies: Vec<BodyChange>) {
+        let row = RowChange {
+            key: Arc::from([1]),
+            value: Some(Arc::from(index.to_be_bytes())),
+            is_new: index == 1,
+        };
+        state.write(vec![row], bodies, header(index), index).expect("write");
+        let (done, answer) = mpsc::channel();
+        state.sync(Box::new(move |outcome| done.send(outcome).expect("the test waits")));
+        answer.recv().expect("an answer").expect("success");
+        state.pins().publish(index);
+    }
+
+    /// The state at index 2.
+    fn left() -> Box<dyn Contents> {
+        let rows = [header(2), (Arc::from([1]), header(2).1)].into();
+        Box::new(Modelled {
+            index: 2,
+            rows,
+            bodies: (0..LEFT).map(|number| body(number).0).collect(),
+        })
+    }
+
+    fn wait(what: &str, is_so: impl Fn() -> bool) {
+        let give_up = Instant::now() + Duration::from_secs(60);
+        while !is_so() {
+            assert!(Instant::now() < give_up, "{what}");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    fn assert_readable(state: &StateStore, numbers: std::ops::Range<u32>) {
+        for (hash, bytes) in numbers.map(body) {
+            assert!(state.body(&hash).expect("it is needed") == bytes);
+        }
+    }
+
+    #[test]
+    fn a_copy_that_would_use_the_spare_space_ends_and_leaves_nothing() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let dir = DataDir::open(temp.path(), Arc::new(|fault| panic!("{fault}"))).expect("open");
+        let old = Generation::create(&dir, 1).expect("create");
+        let rewrite = Rewrite::begin(dir, 2, left(), old.bodies.clone(), u64::MAX).expect("begin");
+        let error = rewrite.finish(&old).err().expect("refused");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        assert!(!temp.path().join("state-2").exists());
+    }
+
+    #[test]
+    fn space_comes_back_while_bodies_are_read() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let generation = |number: u32| temp.path().join(format!("state-{number}"));
+        let (state, _) = open(temp.path());
+        write(&state, 1, (0..BODIES).map(body).map(|(hash, bytes)| (hash, Some(bytes))).collect());
+        let reader = state.pins().pin(1);
+        write(&state, 2, (LEFT..BODIES).map(|number| (body(number).0, None)).collect());
+        let before = state.disk_bytes();
+        assert!(before > u64::from(BODIES) * BODY_BYTES as u64, "{before}");
+
+        state.rewrite(left(), 0);
+        // What comes and goes meanwhile does so in both.
+        for number in BODIES..BODIES + 20 {
+            let (hash, bytes) = body(number);
+            let gone = (number.is_multiple_of(2)).then(|| (body(number - 1).0, None));
+            let came = (hash, Some(bytes));
+            write(&state, u64::from(number), [Some(came), gone].into_iter().flatten().collect());
+        }
+        wait("the new generation is used", || state.disk_bytes() < before / 3);
+        assert_readable(&state, 0..BODIES);
+        assert!(generation(1).exists(), "somebody reads it");
+        drop(reader);
+        wait("space comes back", || !generation(1).exists());
+        let (last, _) = body(LEFT + 1);
+        wait("what nobody reads is removed", || state.body(&last).is_err());
+        assert_readable(&state, 0..LEFT);
+        drop(state);
+
+        let (state, rows) = open(temp.path());
+        let index = u64::from(BODIES) + 19;
+        let row = (Arc::from([1]), Arc::from(index.to_be_bytes()));
+        assert_eq!(rows, [header(index), row]);
+        assert_readable(&state, 0..LEFT);
+        assert_readable(&state, BODIES + 19..BODIES + 20);
+        assert!(state.body(&body(BODIES + 1).0).is_err(), "it went");
+    }
+}

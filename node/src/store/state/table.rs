@@ -1,0 +1,144 @@
+//! The rows of the state in their database.
+//!
+//! ```text
+//! 01 key              the value of a row
+//! 02 hash part:u16    a large row in parts: length of the key (u32), key, value; the hash is BLAKE3 of the key
+//! ```
+//!
+//! sled writes a tree node above a quarter of a segment to a file that it never syncs. A node has up to 20 rows
+//! or 320 keys, so a row with a long key or a large value is cut into parts.
+//!
+//! All rows are in memory as well. They are read from here only at a start, and the digest is checked then.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use super::Row;
+use super::db::{Changes, Db};
+
+const WHOLE: u8 = 0x01;
+const PARTS: u8 = 0x02;
+/// The longest key of a row that is stored whole.
+const KEY_BYTES_MAX: usize = 1 << 10;
+/// The largest value that is stored whole, and the size of a part. sled's cache keeps at least 256 nodes, so
+/// larger parts cost memory; smaller ones cost processor time.
+const PART_BYTES: usize = (4 << 10) - 8;
+
+/// Knows which rows are in parts, so that a write needs no read.
+#[derive(Default)]
+pub(crate) struct Table {
+    /// The number of parts, by the key of the row.
+    parts: HashMap<Arc<[u8]>, u16>,
+}
+
+impl Table {
+    /// Calls `each` with every row, those in parts last.
+    pub(crate) fn read(db: &Db, mut each: impl FnMut(Row) -> io::Result<()>) -> io::Result<Self> {
+        for row in db.range(&[WHOLE], &[PARTS]) {
+            let (key, value) = row?;
+            each((Arc::from(&key[1..]), Arc::from(&*value)))?;
+        }
+        let mut table = Self::default();
+        let mut rows = db.range(&[PARTS], &[PARTS + 1]).peekable();
+        while let Some(first) = rows.next() {
+            let (mut joined, mut parts) = (first?.1.to_vec(), 1);
+            while let Some(Ok((_, part))) =
+                rows.next_if(|row| row.as_ref().is_ok_and(|(key, _)| !key.ends_with(&[0, 0])))
+            {
+                joined.extend_from_slice(&part);
+                parts += 1;
+            }
+            let (key, value) = joined
+                .split_first_chunk()
+                .and_then(|(length, rest)| {
+                    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+                })
+                .ok_or_else(|| db.damaged("a part of a row is missing"))?;
+            let key: Arc<[u8]> = Arc::from(key);
+            table.parts.insert(key.clone(), parts);
+            each((key, Arc::from(value)))?;
+        }
+        Ok(table)
+    }
+
+    /// The size of a row's parts. Removing them costs as much, because sled writes their nodes again.
+    pub(crate) fn parts_bytes(&self, key: &[u8]) -> usize {
+        self.parts.get(key).map_or(0, |parts| usize::from(*parts) * PART_BYTES)
+    }
+
+    /// Adds what gives a row its new value, or removes it, to `changes`. The caller must write them.
+    pub(crate) fn stage(&mut self, changes: &mut Changes, key: &[u8], value: Option<&[u8]>) {
+        let had = if self.parts.is_empty() { 0 } else { self.parts.remove(key).unwrap_or(0) };
+        let whole_key = || [&[WHOLE], key].concat();
+        let mut has = 0;
+        match value {
+            Some(value) if key.len() > KEY_BYTES_MAX || value.len() > PART_BYTES => {
+                let length = u32::try_from(key.len()).expect("the store limits keys");
+                for part in [&length.to_le_bytes(), key, value].concat().chunks(PART_BYTES) {
+                    changes.put(part_key(key, has), part);
+                    has += 1;
+                }
+                self.parts.insert(Arc::from(key), has);
+                if had == 0 {
+                    changes.remove(whole_key());
+                }
+            }
+            Some(value) => changes.put(whole_key(), value),
+            None => changes.remove(whole_key()),
+        }
+        (has..had).for_each(|part| changes.remove(part_key(key, part)));
+    }
+}
+
+fn part_key(key: &[u8], part: u16) -> Vec<u8> {
+    [&[PARTS][..], blake3::hash(key).as_bytes(), &part.to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::db::tests::made;
+    use super::*;
+
+    // N13
+    #[test]
+    fn a_row_changes_between_all_critical_sizes_and_leaves_nothing() {
+        let (_temp, db) = made();
+        let sizes = [0, PART_BYTES, PART_BYTES + 1, 1 << 20, 2 * PART_BYTES, 1].map(Some);
+        for key in [vec![], vec![7; KEY_BYTES_MAX], vec![7; KEY_BYTES_MAX + 1], vec![7; 8 << 10]] {
+            for bytes in sizes.into_iter().chain([None, Some(PART_BYTES + 1), None]) {
+                let mut table = Table::read(&db, |_| Ok(())).expect("read");
+                let (value, mut changes) = (bytes.map(|bytes| vec![9; bytes]), Changes::default());
+                table.stage(&mut changes, &key, value.as_deref());
+                db.commit(changes).expect("commit");
+                let mut found = Vec::new();
+                let each = |(key, value): Row| {
+                    found.push((key.to_vec(), value.to_vec()));
+                    Ok(())
+                };
+                Table::read(&db, each).expect("read");
+                assert!(
+                    found == Vec::from_iter(value.map(|value| (key.clone(), value))),
+                    "{bytes:?}"
+                );
+            }
+        }
+    }
+
+    /// sled never syncs its files for large nodes, so a power cut would lose them.
+    #[test]
+    fn the_largest_rows_make_no_node_that_sled_puts_into_a_file() {
+        let (temp, db) = made();
+        let mut table = Table::default();
+        for number in 0..6_000_u32 {
+            // Neighbours differ at the end, so that the index needs their whole keys.
+            let mut key = vec![(number % 3) as u8; KEY_BYTES_MAX - 4];
+            key.extend(number.to_be_bytes());
+            let mut changes = Changes::default();
+            table.stage(&mut changes, &key, Some(&[1; PART_BYTES]));
+            db.write(changes).expect("write");
+        }
+        db.sync().expect("sync");
+        assert_eq!(std::fs::read_dir(temp.path().join("db/blobs")).expect("list").count(), 0);
+    }
+}

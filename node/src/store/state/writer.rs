@@ -1,0 +1,498 @@
+//! The thread that writes the state: checkpoints, and what nobody reads any more.
+//!
+//! Invariants:
+//! - A checkpoint is everything up to one applied entry, rows and bodies: all of it, or nothing.
+//! - A body goes only once nobody sees a state that names it; until then it is marked, in the same
+//!   checkpoint that removes its last name, so that it goes after a crash.
+//! - A large body is in its file before the checkpoint that names it begins. After a crash in between it
+//!   is there without a name, until the log, which has it too, names it.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::bodies::{Action, Bodies, BodyChange, Hash};
+use super::db::Changes;
+use super::generation::{Generation, discard};
+use super::rewrite::{Contents, Rewrite};
+use super::{Job, Row, RowChange, Shared, row_weight};
+use crate::store::{Done, locked};
+
+/// How often the queue is emptied, and bodies are looked for that nobody reads any more.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A checkpoint is made this long after the one before, if there is something to write. A row that changes
+/// often is written once in this time.
+const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
+/// Or as soon as so many rows have changed, one that changes often each time: a node that was killed applies the
+/// log from the last checkpoint on, which takes a fraction of a second then.
+const CHECKPOINT_CHANGES: usize = 1 << 16;
+/// Or as soon as so many different rows and bodies are collected, or so many bytes of them. Small bodies cannot be
+/// read while sled applies a batch, and it frees no memory meanwhile.
+const CHECKPOINT_ROWS: usize = 4096;
+const CHECKPOINT_BYTES: usize = 2 << 20;
+/// What the removal of a stored body counts for; its size is not known here.
+const REMOVED_BODY_BYTES: usize = 4 << 10;
+/// How long after a failed attempt the state is written anew again.
+const REWRITE_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// How many bodies are removed between two looks at the queue.
+const REMOVALS_MAX: usize = 256;
+
+/// The thread's own.
+pub(crate) struct Writer {
+    shared: Arc<Shared>,
+    generation: Generation,
+    pending: Pending,
+    last_checkpoint: Instant,
+    marked: Marked,
+    /// In order.
+    retired: VecDeque<Retired>,
+    rewrite: Option<Rewrite>,
+    rewrite_failed: Option<Instant>,
+}
+
+/// Bodies of an earlier generation that somebody may still read.
+struct Retired {
+    bodies: Arc<Bodies>,
+    /// The index from which on nobody does.
+    unread_from: u64,
+}
+
+/// What the next checkpoint will write.
+#[derive(Default)]
+struct Pending {
+    /// The newest value of each.
+    rows: BTreeMap<Arc<[u8]>, NewRow>,
+    bodies: BTreeMap<Hash, Body>,
+    bytes: usize,
+    changes: usize,
+    applied_index: Option<u64>,
+}
+
+/// What becomes of a row.
+struct NewRow {
+    /// None if it is removed.
+    value: Option<Arc<[u8]>>,
+    /// Whether the database does not have it.
+    is_new: bool,
+}
+
+/// What becomes of a body.
+enum Body {
+    Comes(Came),
+    /// No row names it from `at` on. How it came, if it did so with this very checkpoint.
+    Goes {
+        at: u64,
+        came: Option<Came>,
+    },
+}
+
+/// How a body comes.
+enum Came {
+    /// To be written with the checkpoint.
+    Here(Arc<[u8]>),
+    InFile,
+}
+
+impl Came {
+    fn action(&self) -> Action<'_> {
+        match self {
+            Self::Here(bytes) => Action::Put(bytes),
+            Self::InFile => Action::Keep,
+        }
+    }
+
+    /// How many it holds in memory.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Here(bytes) => bytes.len(),
+            Self::InFile => 0,
+        }
+    }
+}
+
+/// The marked bodies, and from which index on nobody needs them.
+#[derive(Default)]
+struct Marked {
+    at: HashMap<Hash, u64>,
+    /// In order of the indexes; some have been marked anew since, or are in use again.
+    order: VecDeque<(u64, Hash)>,
+}
+
+impl Writer {
+    pub(crate) fn new(shared: Arc<Shared>, generation: Generation) -> Self {
+        Self {
+            shared,
+            generation,
+            pending: Pending::default(),
+            last_checkpoint: Instant::now(),
+            marked: Marked::default(),
+            retired: VecDeque::new(),
+            rewrite: None,
+            rewrite_failed: None,
+        }
+    }
+
+    pub(crate) fn run(mut self) {
+        loop {
+            let mut taken = self.shared.queue.take(self.due());
+            let outcome = self.work(&mut taken.jobs);
+            let outcome = outcome
+                .and_then(|()| self.checkpoint_if_due(taken.closed))
+                .and_then(|()| self.remove_unread())
+                .and_then(|()| self.finish_rewrite());
+            if let Err(error) = outcome {
+                self.shared.dir.fault().fail("write the state", &error);
+                self.shared.fail_all();
+                for job in taken.jobs {
+                    job.finish(Err(self.shared.closed()));
+                }
+                return;
+            }
+            if taken.closed {
+                self.end_rewrite();
+                return;
+            }
+        }
+    }
+
+    /// When there is something to do, even if nothing comes.
+    fn due(&self) -> Option<Duration> {
+        if self.marked.order.front().is_some_and(|(at, _)| self.shared.pins.are_behind(*at)) {
+            return Some(Duration::ZERO);
+        }
+        let is_waiting = self.pending.applied_index.is_some()
+            || self.rewrite.is_some()
+            || !self.marked.order.is_empty()
+            || !self.retired.is_empty();
+        is_waiting.then_some(LOOK_EVERY)
+    }
+
+    /// Takes the jobs out one by one; what is left after an error was not looked at.
+    fn work(&mut self, jobs: &mut VecDeque<Job>) -> io::Result<()> {
+        while let Some(job) = jobs.pop_front() {
+            match job {
+                Job::Write { rows, bodies, header, applied_index, bytes, weight } => {
+                    self.check_order(applied_index)?;
+                    let bodies = self.put_files(bodies, applied_index)?;
+                    // A small value removes the parts of a large one, too.
+                    let parts = |row: &RowChange| {
+                        self.generation
+                            .table
+                            .parts_bytes(&row.key)
+                            .saturating_sub(row.value.as_ref().map_or(0, |value| value.len()))
+                    };
+                    self.pending.bytes += rows.iter().map(parts).sum::<usize>();
+                    self.pending.add(rows, bodies, header, applied_index);
+                    if self.pending.is_large() {
+                        self.checkpoint()?;
+                    }
+                    self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                    self.shared.queue.release(weight);
+                }
+                Job::Sync(done) => locked(&self.shared.in_flight).push(done),
+                Job::Swap(generation, done) => self.swap_in(*generation, done)?,
+                Job::Mend(hash, bytes, done) => done(self.mend(&hash, &bytes)),
+                Job::Rewrite { state, spare_bytes } => self.begin_rewrite(state, spare_bytes)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Brings large bodies into their files, so that they take memory no longer.
+    fn put_files(
+        &mut self,
+        bodies: Vec<BodyChange>,
+        applied_index: u64,
+    ) -> io::Result<Vec<(Hash, Option<Came>)>> {
+        let put = |(hash, bytes): BodyChange| {
+            let came = match bytes {
+                Some(bytes) if Bodies::is_for_file(&bytes) => {
+                    self.generation.bodies.put(&hash, &bytes)?;
+                    self.marked.forget(&hash);
+                    self.shared.readable.is_in_file(&hash, applied_index);
+                    Some(Came::InFile)
+                }
+                bytes => bytes.map(Came::Here),
+            };
+            Ok((hash, came))
+        };
+        bodies.into_iter().map(put).collect()
+    }
+
+    /// Refuses to go back: the rows of two applied indexes would mix.
+    fn check_order(&self, applied_index: u64) -> io::Result<()> {
+        let last = self.last_index();
+        if applied_index >= last {
+            return Ok(());
+        }
+        let cause = format!("applied index {applied_index} comes after {last}");
+        Err(self.shared.dir.fault().fail("write the state", &cause))
+    }
+
+    /// The applied index of the last write.
+    fn last_index(&self) -> u64 {
+        self.pending.applied_index.unwrap_or(self.generation.applied_index)
+    }
+
+    fn checkpoint_if_due(&mut self, closing: bool) -> io::Result<()> {
+        let is_awaited = !locked(&self.shared.in_flight).is_empty();
+        let is_due = self.last_checkpoint.elapsed() >= CHECKPOINT_EVERY;
+        if is_awaited || closing || is_due { self.checkpoint() } else { Ok(()) }
+    }
+
+    /// Writes what is pending and syncs; then whoever waits is called back.
+    fn checkpoint(&mut self) -> io::Result<()> {
+        let outcome = self.write_pending();
+        self.shared.finish(&outcome);
+        outcome
+    }
+
+    fn write_pending(&mut self) -> io::Result<()> {
+        self.last_checkpoint = Instant::now();
+        let pending = std::mem::take(&mut self.pending);
+        let Some(applied_index) = pending.applied_index else { return Ok(()) };
+        let (generation, mut changes) = (&mut self.generation, Changes::default());
+        for (key, row) in &pending.rows {
+            generation.table.stage(&mut changes, key, row.value.as_deref());
+        }
+        for (hash, body) in &pending.bodies {
+            let is_unread =
+                |at| self.shared.pins.are_behind(at) && !generation.bodies.is_in_file(hash);
+            let actions = match body {
+                Body::Comes(came) => [Some(came.action()), None],
+                Body::Goes { at, .. } if is_unread(*at) => [Some(Action::Remove), None],
+                Body::Goes { came, .. } => [came.as_ref().map(Came::action), Some(Action::Mark)],
+            };
+            for action in actions.into_iter().flatten() {
+                generation.bodies.stage(&mut changes, hash, action)?;
+                self.marked.note(hash, action, applied_index);
+            }
+        }
+        generation.commit(changes, applied_index)?;
+        if let Some(rewrite) = &self.rewrite {
+            let is_named = |(hash, body)| (hash, matches!(body, Body::Comes(_)));
+            rewrite.note(|since| {
+                since.rows.extend(pending.rows.into_iter().map(|(key, row)| (key, row.value)));
+                since.bodies.extend(pending.bodies.into_iter().map(is_named));
+            });
+        }
+        self.note_disk_bytes()?;
+        self.shared.readable.written(applied_index);
+        self.shared.synced_index.store(applied_index, Ordering::Release);
+        self.shared.checkpoints.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Removes marked bodies and retired generations that nobody reads any more.
+    fn remove_unread(&mut self) -> io::Result<()> {
+        let pins = &self.shared.pins;
+        let marked = std::iter::from_fn(|| self.marked.next(|at| pins.are_behind(at)));
+        let unread: Vec<Hash> = marked.take(REMOVALS_MAX).collect();
+        if !unread.is_empty() {
+            self.generation.bodies.remove(&unread)?;
+        }
+        while let Some(Retired { bodies, unread_from, .. }) = self.retired.front()
+            && pins.are_behind(*unread_from)
+        {
+            self.shared.readable.forget(bodies);
+            // Somebody who reads at this moment holds it for as long.
+            if Arc::strong_count(bodies) > 1 {
+                break;
+            }
+            let path = bodies.db().path().to_owned();
+            self.retired.pop_front();
+            discard(&path);
+        }
+        Ok(())
+    }
+
+    fn mend(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
+        self.generation.bodies.put_file(hash, bytes)?;
+        self.generation.bodies.sync_files()?;
+        if let Some(rewrite) = &self.rewrite {
+            rewrite.note(|since| _ = since.bodies.entry(*hash).or_insert(true));
+        }
+        self.shared.damage.note(hash, &Ok(()));
+        Ok(())
+    }
+
+    fn begin_rewrite(&mut self, state: Box<dyn Contents>, spare_bytes: u64) -> io::Result<()> {
+        let has_failed = self.rewrite_failed.is_some_and(|at| at.elapsed() < REWRITE_AGAIN_AFTER);
+        if self.rewrite.is_some() || has_failed || state.applied_index() != self.last_index() {
+            return Ok(());
+        }
+        self.checkpoint()?;
+        let number = self.shared.next_generation.fetch_add(1, Ordering::Relaxed);
+        let (dir, old) = (self.shared.dir.clone(), self.generation.bodies.clone());
+        match Rewrite::begin(dir, number, state, old, spare_bytes) {
+            Ok(rewrite) => self.rewrite = Some(rewrite),
+            Err(error) => self.note_failed_rewrite(&error)?,
+        }
+        Ok(())
+    }
+
+    /// Uses the new generation if it is ready.
+    fn finish_rewrite(&mut self) -> io::Result<()> {
+        if !self.rewrite.as_ref().is_some_and(Rewrite::is_ready) {
+            return Ok(());
+        }
+        self.checkpoint()?;
+        match self.rewrite.take().map(|rewrite| rewrite.finish(&self.generation)).transpose() {
+            Ok(generation) => generation.map_or(Ok(()), |generation| self.swap(generation)),
+            Err(error) => self.note_failed_rewrite(&error),
+        }
+    }
+
+    fn note_failed_rewrite(&mut self, error: &io::Error) -> io::Result<()> {
+        self.shared.dir.fault().check()?;
+        tracing::warn!(%error, "cannot write the state anew, which would give disk space back");
+        self.rewrite_failed = Some(Instant::now());
+        Ok(())
+    }
+
+    fn end_rewrite(&mut self) {
+        if let Some(rewrite) = self.rewrite.take() {
+            rewrite.give_up();
+        }
+    }
+
+    fn swap_in(&mut self, generation: Generation, done: Done) -> io::Result<()> {
+        match self.swap(generation) {
+            Ok(()) => {
+                done(Ok(()));
+                Ok(())
+            }
+            Err(error) => {
+                done(Err(error));
+                self.shared.dir.fault().check()
+            }
+        }
+    }
+
+    /// Puts a finished generation in the place of the present one, which is read from for as long as
+    /// somebody sees a state of it.
+    fn swap(&mut self, generation: Generation) -> io::Result<()> {
+        self.end_rewrite();
+        if !self.pending.bodies.is_empty() {
+            // What was written to the old state is part of the new one, or has been undone by it; but
+            // those who see the old one read its bodies.
+            self.checkpoint()?;
+        }
+        let index = generation.applied_index;
+        self.name_generation(generation.number)?;
+        self.pending = Pending::default();
+        self.marked = Marked::default();
+        self.shared.readable.prefer(generation.bodies.clone());
+        self.shared.synced_index.store(index, Ordering::Release);
+        let Generation { bodies, .. } = std::mem::replace(&mut self.generation, generation);
+        self.retired.push_back(Retired { bodies, unread_from: index });
+        self.note_disk_bytes()
+    }
+
+    /// From here on, a start uses this generation.
+    fn name_generation(&self, number: u64) -> io::Result<()> {
+        let dir = &self.shared.dir;
+        // After an error nobody can tell which generation CURRENT names.
+        dir.set_layout(|layout| layout.generation = number)
+            .map_err(|error| dir.fault().fail("write CURRENT", &error))
+    }
+
+    fn note_disk_bytes(&self) -> io::Result<()> {
+        self.shared.disk_bytes.store(self.generation.bodies.db().disk_bytes()?, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl Pending {
+    fn is_large(&self) -> bool {
+        self.rows.len() + self.bodies.len() >= CHECKPOINT_ROWS
+            || self.bytes >= CHECKPOINT_BYTES
+            || self.changes >= CHECKPOINT_CHANGES
+    }
+
+    fn add(
+        &mut self,
+        rows: Vec<RowChange>,
+        bodies: Vec<(Hash, Option<Came>)>,
+        header: Row,
+        applied_index: u64,
+    ) {
+        self.changes += rows.len();
+        for row in rows {
+            self.add_row(row);
+        }
+        self.rows.insert(header.0, NewRow { value: Some(header.1), is_new: false });
+        for (hash, came) in bodies {
+            self.bytes += came.as_ref().map_or(0, Came::bytes);
+            let body = match came {
+                Some(came) => Body::Comes(came),
+                None => {
+                    let came = match self.bodies.remove(&hash) {
+                        Some(Body::Comes(came)) => Some(came),
+                        Some(Body::Goes { came, .. }) => came,
+                        None => {
+                            self.bytes += REMOVED_BODY_BYTES;
+                            None
+                        }
+                    };
+                    Body::Goes { at: applied_index, came }
+                }
+            };
+            self.bodies.insert(hash, body);
+        }
+        self.applied_index = Some(applied_index);
+    }
+
+    /// Replaces what was to be written of the row. One that comes and goes between two checkpoints is in none.
+    fn add_row(&mut self, RowChange { key, value, is_new }: RowChange) {
+        self.bytes += row_weight(&key, value.as_deref());
+        match self.rows.entry(key) {
+            Entry::Vacant(entry) => {
+                entry.insert(NewRow { value, is_new });
+            }
+            Entry::Occupied(mut entry) => {
+                self.bytes -= row_weight(entry.key(), entry.get().value.as_deref());
+                if value.is_none() && entry.get().is_new {
+                    let (key, _) = entry.remove_entry();
+                    self.bytes -= row_weight(&key, None);
+                } else {
+                    entry.get_mut().value = value;
+                }
+            }
+        }
+    }
+}
+
+impl Marked {
+    fn note(&mut self, hash: &Hash, action: Action<'_>, applied_index: u64) {
+        match action {
+            Action::Mark => {
+                self.at.insert(*hash, applied_index);
+                self.order.push_back((applied_index, *hash));
+            }
+            Action::Put(_) | Action::Keep | Action::Remove => self.forget(hash),
+        }
+    }
+
+    /// It is not to go, or has gone.
+    fn forget(&mut self, hash: &Hash) {
+        self.at.remove(hash);
+    }
+
+    /// Takes out a body that nobody needs.
+    fn next(&mut self, is_unread: impl Fn(u64) -> bool) -> Option<Hash> {
+        while let Some((at, hash)) = self.order.front().copied()
+            && is_unread(at)
+        {
+            self.order.pop_front();
+            if self.at.get(&hash) == Some(&at) {
+                self.at.remove(&hash);
+                return Some(hash);
+            }
+        }
+        None
+    }
+}

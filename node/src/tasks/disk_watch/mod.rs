@@ -1,0 +1,223 @@
+//! Looks at the disk and the quota from time to time, raises alarms, and moves the lead to where
+//! there is room.
+
+mod stall;
+mod waste;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_machine::grouped;
+use holdfast_proto::peer;
+
+use super::members;
+use crate::monitoring::alarm;
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
+use crate::request::quota::{NoRoom, QuotaLevel, Space};
+use crate::runtime;
+use crate::store::DataDir;
+
+/// How often. What a disk of 100 MB/s takes in meanwhile is well below the default floor.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long a near peer may take to tell about its disk.
+const ANSWER_MAX: Duration = Duration::from_millis(300);
+/// How long a look at this node's own disk may take. The kernel has the numbers in memory, except for
+/// file systems on a network; the rest is for a machine that is busy.
+const LOOK_MAX: Duration = Duration::from_secs(2);
+/// How long handing over the lead may take between near nodes.
+const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+/// What a byte of the state that waits for the disk will take there.
+const STATE_COPIES: u64 = 2;
+
+/// Looks for ever; also at once when the lead changes, or much was admitted since the last look.
+pub(crate) async fn watch(node: Arc<Node>) {
+    node.tasks.spawn(stall::watch(Arc::clone(&node)));
+    node.tasks.spawn(keep_ballast(node.dir.clone()));
+    warn_of_small_disk(&node).await;
+    let mut lead = node.lead.clone();
+    let mut quota = QuotaLevel::default();
+    let mut refused = 0;
+    loop {
+        lead.mark_unchanged();
+        look_at_disks(&node).await;
+        (quota, refused) = look_at_quota(&node, quota, refused);
+        runtime::select! {
+            changed = lead.changed() => if changed.is_err() { return },
+            () = node.quota.look_is_due() => {}
+            () = runtime::next_period(LOOK_EVERY) => {}
+        }
+    }
+}
+
+/// Allocates the ballast as soon as there is room for it.
+async fn keep_ballast(dir: DataDir) {
+    loop {
+        let dir = dir.clone();
+        match runtime::blocking(move || dir.keep_ballast()).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            // Another process was faster.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            Err(error) => {
+                tracing::warn!("cannot allocate the ballast for a start on a full disk: {error}");
+                return;
+            }
+        }
+        runtime::next_period(LOOK_EVERY).await;
+    }
+}
+
+/// Warns if the disk cannot hold a state of the quota twice, as it must while the state is written anew.
+async fn warn_of_small_disk(node: &Node) {
+    // The next look raises an alarm if the disk does not answer.
+    let Ok(own) = node.look_at_disk().await else { return };
+    let quota = node.quota.quota_bytes();
+    let growth = quota.saturating_mul(2).saturating_sub(node.applied.state().bytes());
+    let needed = growth.saturating_add(own.floor_bytes);
+    if own.free_bytes < needed {
+        let [free, needed, quota] = [own.free_bytes, needed, quota].map(grouped);
+        tracing::warn!(
+            "the disk is too small for the quota: {free} bytes are free, and a quota of {quota} \
+             needs {needed}; use a larger disk, or lower --quota-bytes"
+        );
+    }
+}
+
+impl Node {
+    /// Looks at the disk of this node's data. Fails if the disk does not answer in time.
+    pub(crate) async fn look_at_disk(&self) -> io::Result<Space> {
+        let deadline = runtime::now() + LOOK_MAX;
+        let silent = || io::Error::new(io::ErrorKind::TimedOut, "the disk does not answer");
+        // At most one thread hangs with the disk.
+        let looking = Arc::clone(self.quota.looking()).acquire_owned();
+        let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
+        let looking = looking.map_err(io::Error::other)?;
+        // In this order: what is written between the two is counted twice, not never.
+        let unwritten = self.store.unsynced_bytes() * STATE_COPIES;
+        let path = self.dir.path().to_owned();
+        let look = runtime::blocking(move || {
+            let found = rustix::fs::statvfs(&path);
+            drop(looking);
+            found
+        });
+        let found = runtime::until(deadline, look).await.ok_or_else(silent)??;
+        let free_bytes = found.f_bavail.saturating_mul(found.f_frsize).saturating_sub(unwritten);
+        // Some file systems, such as btrfs, have no table of inodes and count none.
+        let free_inodes = if found.f_files == 0 { u64::MAX } else { found.f_favail };
+        Ok(self.quota.note_free(self.peers.own().node_id, free_bytes, free_inodes))
+    }
+}
+
+async fn look_at_disks(node: &Arc<Node>) {
+    let finished = node.quota.finished();
+    let own = match node.look_at_disk().await {
+        Ok(own) => own,
+        Err(error) => {
+            let text = format!("cannot read the free disk space: {error}");
+            node.alarms.raise(alarm::DISK_LOW, text);
+            return;
+        }
+    };
+    if own.is_low {
+        let text = match own.no_room() {
+            NoRoom::Inodes { actual, allowed, .. } => {
+                let (free, floor) = (grouped(actual), grouped(allowed));
+                format!("{free} inodes are free on the disk; the floor is {floor}")
+            }
+            NoRoom::Disk { .. } | NoRoom::Quota { .. } => {
+                let (free, floor) = (grouped(own.free_bytes), grouped(own.floor_bytes));
+                format!("{free} bytes are free on the disk; the floor is {floor}")
+            }
+        };
+        node.alarms.raise(alarm::DISK_LOW, text);
+    } else {
+        node.alarms.clear(alarm::DISK_LOW);
+    }
+    waste::look(node, &own);
+    if !matches!(node.lead.borrow().leader, Leader::Me(_)) {
+        return node.quota.note_voters(None, finished);
+    }
+    let answers = ask_voters(node).await;
+    if own.is_low && hand_over(node, &answers).await {
+        return node.quota.note_voters(None, finished);
+    }
+    let spaces: Vec<Space> =
+        answers.iter().map(|(voter, answer)| space(*voter, answer)).chain([own]).collect();
+    node.quota.note_voters(Some((&spaces, node.raft.voter_ids().count())), finished);
+}
+
+/// What the other voters say of their disks; those that do not answer are left out.
+async fn ask_voters(node: &Node) -> Vec<(u64, peer::SpaceResponse)> {
+    let deadline =
+        |voter| runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(voter, 2);
+    let own = node.peers.own().node_id;
+    let others = node.raft.voter_ids().filter(|voter| *voter != own);
+    let asked = others.map(|voter| async move {
+        Some((voter, node.peers.space(voter, deadline(voter)).await.ok()?))
+    });
+    futures::future::join_all(asked).await.into_iter().flatten().collect()
+}
+
+fn space(node: u64, answer: &peer::SpaceResponse) -> Space {
+    Space {
+        node,
+        free_bytes: answer.free_bytes,
+        floor_bytes: answer.floor_bytes,
+        free_inodes: answer.free_inodes,
+        floor_inodes: answer.floor_inodes,
+        is_low: answer.low,
+    }
+}
+
+/// Hands the lead to a voter that has room, if there is one; false if this node goes on leading.
+async fn hand_over(node: &Node, answers: &[(u64, peer::SpaceResponse)]) -> bool {
+    let has_room = |id| answers.iter().any(|(node, answer)| *node == id && has_room(answer));
+    let Some(heir) = members::best_heir(&node.raft, has_room) else { return false };
+    let deadline = node.hand_over_deadline(HAND_OVER_MAX);
+    match node.move_lead(Some(heir), deadline).await {
+        Ok(()) => {
+            tracing::info!("handed the lead to n{heir}, which has free disk space");
+            true
+        }
+        Err(refused) => {
+            tracing::warn!("cannot hand over the lead, although disk space is low: {refused}");
+            false
+        }
+    }
+}
+
+/// Whether a voter could take the lead from one whose disk is low; a slow one would give it back.
+fn has_room(answer: &peer::SpaceResponse) -> bool {
+    !answer.low && stall::keeps_up(answer)
+}
+
+/// The leader speaks of the quota: the state is everybody's.
+fn look_at_quota(node: &Node, before: QuotaLevel, refused: u64) -> (QuotaLevel, u64) {
+    let (refused_now, _) = node.quota.refused();
+    let level = match node.lead.borrow().leader {
+        Leader::Me(_) => {
+            let (used, quota) = (node.applied.state().bytes(), node.quota.quota_bytes());
+            let level = before.next(used, quota, refused_now > refused);
+            let percent = u128::from(used) * 100 / u128::from(quota.max(1));
+            let (used, quota) = (grouped(used), grouped(quota));
+            let text = format!("the state uses {used} of {quota} bytes ({percent} %)");
+            if level.is_full {
+                node.alarms
+                    .raise(alarm::QUOTA_FULL, format!("{text}; writes that add data are refused"));
+            } else if level.is_near {
+                node.alarms.raise(alarm::QUOTA_NEAR, text);
+            }
+            level
+        }
+        Leader::None | Leader::Other(_) => QuotaLevel::default(),
+    };
+    if !level.is_full {
+        node.alarms.clear(alarm::QUOTA_FULL);
+    }
+    if level.is_full || !level.is_near {
+        node.alarms.clear(alarm::QUOTA_NEAR);
+    }
+    (level, refused_now)
+}

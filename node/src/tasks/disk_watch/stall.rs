@@ -1,0 +1,354 @@
+//! Disks that do not finish their writes: who says so, and who leads then.
+//!
+//! The model: each node looks how long a write has been waiting while the disk finished no sync. From one
+//! second on the disk *hangs*; it is *slow* until it has not hung for ten seconds. A leader whose disk is slow
+//! resigns in favour of a voter whose disk keeps up. Its own consensus may wait for the disk by then, so it
+//! does not rely on that: it holds its calls, and follows whoever is heard to lead (see [`Pace`]).
+//!
+//! Invariants:
+//! - The lead moves only if more than half of all voters keep up, this node not counted: only they can
+//!   elect another leader, and commit what it proposes. So slow disks never pass the lead round.
+//! - No look waits for a disk.
+//! - A node does not stand for election while its disk hangs.
+//!
+//! [`Pace`]: crate::runtime::Pace
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::peer;
+
+use super::ask_voters;
+use crate::monitoring::alarm;
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
+use crate::runtime::{self, Instant};
+use crate::store::sync;
+use crate::tasks::members;
+
+/// A disk hangs that has finished nothing for so long, though something waits. One sync takes milliseconds
+/// on a disk in order, and up to some hundred on a busy one.
+const HANGS_AFTER: Duration = Duration::from_secs(1);
+/// How long a disk stays slow after it has hung: longer than most pauses between two writes, so that
+/// it is not taken for a good one in such a pause.
+const SLOW_FOR: Duration = Duration::from_secs(10);
+/// A voter keeps up if its disk has finished something within this time, or nothing waits. What hangs at the
+/// leader came to the others at the same time, so their disks would hang within moments as well.
+const KEEPS_UP_WITHIN: Duration = Duration::from_millis(500);
+/// How long a write may take on a busy disk, which makes several syncs for it and for those before it. Above
+/// that the disk hangs though it finishes something now and then.
+const WRITE_MAX: Duration = Duration::from_secs(3);
+/// How long applying may wait for a checkpoint on a disk in order: 64 MiB of rows at 16 MB/s.
+const CHECKPOINT_MAX: Duration = Duration::from_secs(4);
+/// How often a node looks at its disk, and how often while that hangs.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(250);
+/// Timers are no finer: a look that is to come after a time comes this much later.
+const FINEST: Duration = Duration::from_millis(1);
+/// A look that comes so much too late finds a process that stood still, and its writes with it.
+const LATE_MAX: Duration = Duration::from_millis(500);
+/// How long a near heir may take to be heard. An election takes some milliseconds, or two time-outs if the
+/// heir lacked an entry.
+const TAKE_OVER_MAX: Duration = Duration::from_millis(600);
+
+/// Whether a voter's disk keeps up, as it says itself.
+pub(super) fn keeps_up(answer: &peer::SpaceResponse) -> bool {
+    !answer.slow && Duration::from_millis(answer.disk_waits_ms) < KEEPS_UP_WITHIN
+}
+
+/// How long a node has been waiting for its disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Waits {
+    /// Since the oldest write came that is not finished.
+    pub(crate) write: Duration,
+    /// The part of that which no busy disk explains.
+    pub(crate) hangs: Duration,
+}
+
+impl Waits {
+    /// `log` and `applying`: how long each has been waiting; `last_sync`: how long ago a sync was finished.
+    fn new(log: Duration, applying: Duration, last_sync: Duration) -> Waits {
+        let hangs = log.min(last_sync).max(log.saturating_sub(WRITE_MAX));
+        Waits {
+            write: log.max(applying),
+            hangs: hangs.max(applying.saturating_sub(CHECKPOINT_MAX)),
+        }
+    }
+}
+
+impl Node {
+    /// How long this node has been waiting for its disk.
+    pub(crate) fn waits_for_disk(&self) -> Waits {
+        Waits::new(self.log.unsynced_for(), self.store.full_for(), sync::last_finished())
+    }
+}
+
+/// Looks for ever; also at once when the lead changes.
+pub(super) async fn watch(node: Arc<Node>) {
+    let mut lead = node.lead.clone();
+    let mut disk = Disk::new(runtime::now());
+    loop {
+        lead.mark_unchanged();
+        let next = look(&node, &mut disk).await;
+        disk.due = runtime::now() + next;
+        let changed = async { lead.changed().await.is_ok() };
+        if runtime::until(disk.due, changed).await == Some(false) {
+            return;
+        }
+    }
+}
+
+/// Looks once, and returns when to look again.
+async fn look(node: &Node, disk: &mut Disk) -> Duration {
+    let hung = disk.stall.is_some_and(|stall| stall.hangs);
+    let next = disk.look(runtime::now(), runtime::wall_ms(), node.waits_for_disk());
+    let hangs = disk.stall.is_some_and(|stall| stall.hangs);
+    if hangs || hung {
+        let may_stand = !hangs && node.peers.roster().is_trusted();
+        node.raft.runtime_config().elect(may_stand);
+    }
+    let Some(stall) = disk.stall else {
+        node.alarms.clear(alarm::DISK_SLOW);
+        return next;
+    };
+    let leader = node.lead.borrow().leader.clone();
+    let mut text = stall.text(node.peers.own().node_id);
+    if let Leader::Me(epoch) = leader
+        && !hand_over(node, epoch.term).await
+    {
+        text += "; it stays leader, since no majority of the other voters has disks that keep up";
+    }
+    node.alarms.raise(alarm::DISK_SLOW, text);
+    next
+}
+
+/// Resigns in favour of a voter whose disk keeps up; false if this node goes on leading.
+async fn hand_over(node: &Node, term: u64) -> bool {
+    let heirs = heirs(&ask_voters(node).await, node.raft.voter_ids().count());
+    let Some(heir) = members::best_heir(&node.raft, |voter| heirs.contains(&voter)) else {
+        return false;
+    };
+    let mut lead = node.lead.clone();
+    node.pace.resign(term);
+    let taken_over = async {
+        node.transfer_lead(term, heir).await;
+        lead.wait_for(|lead| matches!(lead.leader, Leader::Other(_))).await.is_ok()
+    };
+    if runtime::until(node.hand_over_deadline(TAKE_OVER_MAX), taken_over).await == Some(true) {
+        tracing::warn!("the disk of this node hangs; handed over the lead");
+    } else {
+        node.pace.fall_silent(term);
+        tracing::warn!(
+            "the disk of this node hangs, and n{heir} did not take over; others will elect"
+        );
+    }
+    true
+}
+
+/// The voters that the lead can go to, of those that answered; none if too few disks keep up.
+fn heirs(answers: &[(u64, peer::SpaceResponse)], voters: usize) -> Vec<u64> {
+    let keeping_up = || answers.iter().filter(|(_, answer)| keeps_up(answer));
+    if keeping_up().count() <= voters / 2 {
+        return Vec::new();
+    }
+    let has_room = keeping_up().any(|(_, answer)| !answer.low);
+    let heirs = keeping_up().filter(|(_, answer)| !answer.low || !has_room);
+    heirs.map(|(voter, _)| *voter).collect()
+}
+
+/// How this node's disk keeps up.
+#[derive(Debug)]
+struct Disk {
+    /// When the next look is planned.
+    due: Instant,
+    /// From then on this process has not stood still.
+    awake_since: Instant,
+    stall: Option<Stall>,
+}
+
+/// A disk that is slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stall {
+    /// When the first write came that it did not finish, in milliseconds since 1970; display only.
+    since_unix_ms: u64,
+    /// When it last hung.
+    last: Instant,
+    /// How long the oldest write had been waiting by then.
+    waited: Duration,
+    /// Whether it still hangs.
+    hangs: bool,
+}
+
+impl Disk {
+    fn new(now: Instant) -> Disk {
+        Disk { due: now, awake_since: now, stall: None }
+    }
+
+    /// Takes in what the node waits for; returns when to look again.
+    fn look(&mut self, now: Instant, wall_ms: u64, waits: Waits) -> Duration {
+        if now > self.due + LATE_MAX {
+            self.awake_since = now;
+        }
+        let hangs = waits.hangs.min(now.saturating_duration_since(self.awake_since));
+        if hangs >= HANGS_AFTER {
+            let waited = waits.write;
+            let came =
+                wall_ms.saturating_sub(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
+            let since_unix_ms = self.stall.map_or(came, |stall| stall.since_unix_ms);
+            self.stall = Some(Stall { since_unix_ms, last: now, waited, hangs: true });
+            return LOOK_AGAIN_EVERY;
+        }
+        self.stall = self
+            .stall
+            .filter(|stall| now.saturating_duration_since(stall.last) < SLOW_FOR)
+            .map(|stall| Stall { hangs: false, ..stall });
+        // Just when it would begin to hang.
+        LOOK_EVERY.min(HANGS_AFTER - hangs + FINEST)
+    }
+}
+
+impl Stall {
+    /// What it says to people, of this node.
+    fn text(&self, node: u64) -> String {
+        let waited = self.waited.as_secs_f64();
+        let since = time_of_day(self.since_unix_ms);
+        if self.hangs {
+            format!(
+                "the disk of n{node} has not finished a write for {waited:.0} s (slow since {since})"
+            )
+        } else {
+            format!(
+                "the disk of n{node} took {waited:.0} s or more for a write (slow since {since})"
+            )
+        }
+    }
+}
+
+/// "17:04:07 UTC"
+fn time_of_day(unix_ms: u64) -> String {
+    let seconds = unix_ms / 1000;
+    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    format!("{hour:02}:{minute:02}:{second:02} UTC")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOON: u64 = 12 * 3600 * 1000;
+
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    /// A disk that is looked at as often as it asks for, with one write after the other that takes so long
+    /// each. Returns since when it is slow, and whether a write hangs at the end.
+    fn watched(took: Duration, watched_for: Duration) -> Option<(Duration, bool)> {
+        let begin = runtime::now();
+        let mut disk = Disk::new(begin);
+        let (mut passed, mut slow_at) = (Duration::ZERO, None);
+        while passed < watched_for {
+            let began = passed.div_duration_f64(took).floor();
+            let waits = passed.saturating_sub(took.mul_f64(began));
+            let next = disk.look(begin + passed, NOON, Waits { write: waits, hangs: waits });
+            disk.due = begin + passed + next;
+            if disk.stall.is_some() {
+                slow_at.get_or_insert(passed);
+            }
+            passed += next;
+        }
+        slow_at.zip(disk.stall.map(|stall| stall.hangs))
+    }
+
+    // N9
+    #[test]
+    fn syncs_of_some_hundred_milliseconds_are_fine() {
+        for took in [1, 200, 700, 999] {
+            assert_eq!(watched(ms(took), ms(60_000)), None, "{took} ms");
+        }
+    }
+
+    // N9
+    #[test]
+    fn disk_hangs_that_finishes_nothing_or_takes_too_long_for_a_write() {
+        let hangs = |log, applying, last_sync| {
+            Waits::new(ms(log), ms(applying), ms(last_sync)).hangs.as_millis()
+        };
+        assert_eq!(hangs(0, 0, 60_000), 0, "nothing waits");
+        assert_eq!(hangs(900, 0, 60_000), 900);
+        assert_eq!(hangs(2_000, 0, 200), 200, "ten syncs of 200 ms for one write");
+        assert_eq!(hangs(4_000, 0, 200), 1_000, "another thread's syncs, or far too many of them");
+        assert_eq!(hangs(0, 4_000, 60_000), 0, "a checkpoint of a big state");
+        assert_eq!(hangs(0, 5_000, 200), 1_000);
+        assert_eq!(Waits::new(ms(10), ms(5_000), ms(0)).write, ms(5_000));
+    }
+
+    // N9
+    #[test]
+    fn write_that_hangs_is_seen_when_a_second_has_passed() {
+        for took in [1_010, 3_000, 1_000_000] {
+            let (at, _) = watched(ms(took), ms(60_000)).expect("it is slow");
+            assert!(at >= ms(1_000) && at <= ms(1_010), "{took} ms: {at:?}");
+        }
+    }
+
+    // N9
+    #[test]
+    fn disk_is_slow_for_some_time_after_its_last_hang() {
+        let begin = runtime::now();
+        let mut disk = Disk::new(begin);
+        let mut look = |at: u64, waits: u64| {
+            disk.due = begin + ms(at);
+            disk.look(begin + ms(at), NOON + at, Waits { write: ms(waits), hangs: ms(waits) });
+            disk.stall.map(|stall| (stall.hangs, stall.text(2)))
+        };
+        assert_eq!(look(2_000, 999), None);
+        let hangs = "the disk of n2 has not finished a write for 3 s (slow since 12:00:01 UTC)";
+        assert_eq!(look(4_000, 3_000), Some((true, hangs.to_owned())));
+        let slow = "the disk of n2 took 3 s or more for a write (slow since 12:00:01 UTC)";
+        assert_eq!(look(4_250, 0), Some((false, slow.to_owned())));
+        assert!(look(13_999, 999).is_some());
+        assert_eq!(look(14_000, 0), None);
+    }
+
+    // N9
+    #[test]
+    fn process_that_stood_still_does_not_blame_its_disk() {
+        let begin = runtime::now();
+        let mut disk = Disk::new(begin);
+        disk.due = begin + ms(1_000);
+        let waits = |waited| Waits { write: ms(waited), hangs: ms(waited) };
+        disk.look(begin + ms(60_000), NOON, waits(59_500));
+        assert_eq!(disk.stall, None, "the write stood still as well");
+        disk.due = begin + ms(61_001);
+        disk.look(begin + ms(61_001), NOON, waits(60_501));
+        assert!(disk.stall.is_some(), "and it still waits");
+    }
+
+    fn answer(voter: u64, disk_waits_ms: u64, slow: bool, low: bool) -> (u64, peer::SpaceResponse) {
+        (voter, peer::SpaceResponse { disk_waits_ms, slow, low, ..Default::default() })
+    }
+
+    // N9
+    #[test]
+    fn lead_moves_only_where_a_majority_keeps_up() {
+        let (good, slow) =
+            (|voter| answer(voter, 20, false, false), |voter| answer(voter, 0, true, false));
+        assert_eq!(heirs(&[good(2), good(3)], 3), [2, 3]);
+        assert!(heirs(&[good(2), slow(3)], 3).is_empty(), "two slow disks of three");
+        assert!(heirs(&[good(2)], 3).is_empty(), "n3 is away");
+        assert!(heirs(&[good(2)], 2).is_empty(), "nobody is elected without this node");
+        assert!(heirs(&[], 1).is_empty());
+        assert_eq!(heirs(&[slow(2), good(3), good(4), good(5)], 5), [3, 4, 5]);
+        let waits = |waited| heirs(&[good(2), answer(3, waited, false, false)], 3).len();
+        assert_eq!((waits(499), waits(500)), (2, 0), "it is about to hang as well");
+    }
+
+    // N9
+    #[test]
+    fn heir_has_room_if_any_has() {
+        let (low, good) = (answer(2, 0, false, true), answer(3, 0, false, false));
+        assert_eq!(heirs(&[low, good], 3), [3]);
+        assert_eq!(heirs(&[low, answer(3, 0, false, true)], 3), [2, 3]);
+    }
+}

@@ -1,0 +1,43 @@
+//! When the state is written anew, so that what was deleted or replaced takes no space on the disk.
+
+use std::io;
+
+use holdfast_machine::{State, objects};
+
+use crate::raft::storage::image::fresh_bytes;
+use crate::raft::storage::machine::applied_index;
+use crate::request::node::Node;
+use crate::request::quota::Space;
+use crate::store::{Contents, EachRow, Hash};
+
+/// Waste that is not worth the work.
+const WASTE_MIN: u64 = 32 << 20;
+
+/// Has the state written anew if it takes much more than it needs, and there is room to do so.
+pub(super) fn look(node: &Node, own: &Space) {
+    let state = node.applied.state();
+    // Large bodies count here, although they are files, which are not copied.
+    let fresh = fresh_bytes(state.bytes(), state.len());
+    let spare_bytes = own.spare_bytes();
+    if node.store.disk_bytes() > fresh + fresh / 3 + WASTE_MIN
+        && own.free_bytes > spare_bytes + fresh
+    {
+        node.store.rewrite(Box::new(state), spare_bytes);
+    }
+}
+
+impl Contents for State {
+    fn applied_index(&self) -> u64 {
+        applied_index(self)
+    }
+
+    fn rows(&self, each: &mut EachRow<'_>) -> io::Result<()> {
+        let (key, value) = self.header_row();
+        each(&key, &value)?;
+        State::rows(self).try_for_each(|(key, value)| each(key, value))
+    }
+
+    fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()> {
+        objects::chunks(self).try_for_each(|chunk| each(&chunk.map_err(io::Error::other)?.0.0))
+    }
+}

@@ -1,0 +1,85 @@
+//! Raising the feature level of the state, and what changes between nodes with it.
+//!
+//! The model: a state may use what every member reads, learners too. The leader asks them, and raises the
+//! level as soon as all are new enough; from then on no older release can take part. Each node sees the
+//! level in the state that it applies, and begins to demand of its peers what all releases of that
+//! level do: to name the node that a call is for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_machine::{Request, level};
+
+use super::rejoin;
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
+use crate::runtime::{self, Instant};
+
+/// Pause between two rounds of asking members that are not all new enough, or not all there.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+/// How long raising may take before it is tried again.
+const RAISE_MAX: Duration = Duration::from_secs(5);
+
+/// Runs until the state is at the newest level that this release knows.
+pub(crate) async fn raise(node: Arc<Node>) {
+    let mut lead = node.lead.clone();
+    let mut applied = node.applied.watch();
+    loop {
+        let present = node.applied.state().header().level;
+        if present >= level::SESSION_IDS {
+            node.peers.roster().be_strict();
+        }
+        if present >= level::KNOWN {
+            return;
+        }
+        let leads = matches!(lead.borrow_and_update().leader, Leader::Me(_));
+        if leads && all_know(&node, present + 1).await {
+            propose(&node, present + 1).await;
+            continue;
+        }
+        let pause = runtime::sleep(ASK_EVERY);
+        runtime::select! {
+            () = pause => {}
+            changed = lead.changed() => if changed.is_err() { return },
+            changed = applied.wait_for(|_| node.applied.state().header().level > present) => {
+                if changed.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Waits until the state is at the newest level that this release knows, at most until the deadline.
+    pub(crate) async fn reach_newest_level(&self, deadline: Instant) {
+        let mut applied = self.applied.watch();
+        let newest = |_: &u64| self.applied.state().header().level >= level::KNOWN;
+        // Whoever comes too late finds the state as it was before.
+        let _ = runtime::until(deadline, applied.wait_for(newest)).await;
+    }
+}
+
+/// Whether all members say that they read a level.
+async fn all_know(node: &Node, level: u32) -> bool {
+    let own = node.peers.own().node_id;
+    let members = node.peers.roster().members().into_keys().filter(|id| *id != own);
+    let asked = members.map(|id| rejoin::greet(&node.peers, id));
+    let answers = futures::future::join_all(asked).await;
+    answers.into_iter().all(|answer| answer.is_some_and(|answer| answer.level >= level))
+}
+
+async fn propose(node: &Node, to: u32) {
+    // As random as the cluster's id, and the same whoever proposes it.
+    let random = blake3::hash(node.peers.own().cluster_id.as_bytes());
+    let random = random.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+    let proposed = node.proposer.propose(Request::raise(to, random));
+    match runtime::until(runtime::now() + RAISE_MAX, proposed).await {
+        Some(Ok(_)) => tracing::info!(
+            "raised the feature level of the state to {to}: all members support it; nodes of older \
+             releases can no longer take part"
+        ),
+        Some(Err(failed)) => tracing::debug!("cannot raise the feature level to {to}: {failed:?}"),
+        None => {}
+    }
+}

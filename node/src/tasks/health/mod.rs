@@ -1,0 +1,81 @@
+//! One verdict on the cluster, which every node can give.
+//!
+//! The model: each node writes a [`report`] of what it knows at first hand. In a [`survey`], it collects the reports
+//! of all others once a second, with those that they have collected. So a node also learns what the leader knows if
+//! only a third node reaches the leader. The [`verdict`] is a pure function of the reports.
+//!
+//! Invariant: no step waits for a quorum or a disk.
+
+mod changes;
+mod report;
+mod survey;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod timeline;
+mod verdict;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::v1;
+use openraft::async_runtime::WatchReceiver as _;
+
+use crate::request::node::Node;
+pub(crate) use survey::run;
+
+/// How long a near node may take to answer when a caller waits for the verdict.
+const FRESH_MAX: Duration = Duration::from_millis(400);
+
+impl Node {
+    /// The verdict by the last reports.
+    pub(crate) fn health(&self) -> v1::ClusterHealth {
+        self.judge(self.report())
+    }
+
+    /// The verdict by new reports, or the last ones of nodes that are late.
+    pub(crate) async fn fresh_health(&self) -> v1::ClusterHealth {
+        let distances = &self.peers.roster().distances;
+        let ask = async |id| {
+            let patience = FRESH_MAX + distances.trips(id, 2);
+            let asked = survey::ask(self, id);
+            let is_late =
+                crate::runtime::until(crate::runtime::now() + patience, asked).await.is_none();
+            is_late.then_some((id, patience))
+        };
+        let late = futures::future::join_all(self.other_members().into_iter().map(ask)).await;
+        let mut own = self.report();
+        for (id, waited) in late.into_iter().flatten() {
+            let error = format!("no answer within {} ms", waited.as_millis());
+            for link in own.links.iter_mut().filter(|link| link.node_id == id && !link.failing) {
+                (link.failing, link.since_ms) = (true, millis(waited));
+                link.last_error.clone_from(&error);
+            }
+            // A follower that has answered no append either hangs, and the caller should not hear that it is sound.
+            for follower in own.followers.iter_mut().filter(|follower| follower.node_id == id) {
+                let is_unheard = follower.matched_index.is_none();
+                if follower.error.is_empty() && (is_unheard || follower.silent_ms >= millis(waited))
+                {
+                    follower.error.clone_from(&error);
+                }
+            }
+        }
+        self.judge(own)
+    }
+
+    fn judge(&self, own: v1::NodeReport) -> v1::ClusterHealth {
+        let membership = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
+        let members: Vec<u64> = membership.nodes().map(|(id, _)| *id).collect();
+        let (own_id, mut reports) = (own.node_id, self.reports.all(&self.peers.roster().distances));
+        reports.insert(own_id, own);
+        let voters = membership.membership().get_joint_config();
+        verdict::Facts { own: own_id, members: &members, voters, reports: &reports }.judge()
+    }
+
+    fn other_members(&self) -> Vec<u64> {
+        let own = self.peers.own().node_id;
+        self.peers.roster().members().into_keys().filter(|id| *id != own).collect()
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

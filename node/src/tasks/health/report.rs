@@ -1,0 +1,81 @@
+//! What a node tells others of itself.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_proto::{peer, v1};
+
+use super::millis;
+use crate::config::Config;
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
+
+impl Node {
+    /// The answer to another node's survey.
+    pub(crate) fn reports_for_peer(&self) -> peer::ReportResponse {
+        let own = self.report();
+        let others = self.reports.all(&self.peers.roster().distances).into_values();
+        let others = others.filter(|other| other.node_id != own.node_id).collect();
+        peer::ReportResponse { own: Some(own), others }
+    }
+
+    pub(super) fn report(&self) -> v1::NodeReport {
+        let (node_id, lead) = (self.peers.own().node_id, self.lead.borrow().clone());
+        let others = self.other_members();
+        let (leader_id, followers) = match &lead.leader {
+            Leader::None => (0, Vec::new()),
+            Leader::Other(id) => (*id, Vec::new()),
+            Leader::Me(epoch) => {
+                (node_id, others.iter().map(|id| self.follower(epoch, *id)).collect())
+            }
+        };
+        v1::NodeReport {
+            node_id,
+            age_ms: 0,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            term: lead.term,
+            leader_id,
+            not_ready: self.readiness().err().map(|why| why.to_string()).unwrap_or_default(),
+            applied_index: self.applied.index(),
+            alarms: self.alarms.lines(),
+            links: others.iter().filter_map(|id| self.link(*id)).collect(),
+            followers,
+            sync_us: self.log.sync_time().map(micros),
+            disk_free_bytes: self.quota.space().map(|space| space.free_bytes),
+            disk_floor_bytes: self.config.disk_floor_bytes,
+            state_bytes: self.applied.state().bytes(),
+            quota_bytes: self.config.quota_bytes,
+            settings: shared_settings(&self.config),
+        }
+    }
+
+    fn link(&self, node_id: u64) -> Option<v1::Link> {
+        let link = self.peers.roster().distances.link(node_id)?;
+        Some(v1::Link {
+            node_id,
+            round_trip_us: link.round_trip().map(micros),
+            failing: link.failed_at.is_some(),
+            since_ms: millis(link.since.elapsed()),
+            last_error: link.last_error,
+        })
+    }
+}
+
+fn shared_settings(config: &Config) -> BTreeMap<String, String> {
+    let numbers = [
+        ("heartbeat-ms", config.heartbeat_ms),
+        ("election-min-ms", config.election_min_ms),
+        ("election-max-ms", config.election_max_ms),
+        ("snapshot-every-entries", config.snapshot_every_entries),
+        ("log-keep-entries", config.log_keep_entries),
+        ("quota-bytes", config.quota_bytes),
+        ("disk-floor-bytes", config.disk_floor_bytes),
+    ];
+    let numbers = numbers.into_iter().map(|(name, value)| (name, value.to_string()));
+    let all = numbers.chain([("unsafe-no-sync", config.unsafe_no_sync.to_string())]);
+    all.map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}

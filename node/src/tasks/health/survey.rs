@@ -1,0 +1,65 @@
+//! Asks each other member for its report, and measures the round trip with that call.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+
+use super::changes::Changes;
+use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::request::node::Node;
+use crate::runtime;
+
+/// The pause between two calls to a member, and that after a failed one.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+const ASK_AGAIN_EVERY: Duration = Duration::from_millis(250);
+/// How long a near member may take. This is long enough for a link that has just become a far one.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// Runs for the node's life. A member that hangs does not delay the calls to the others.
+pub(crate) async fn run(node: Arc<Node>) {
+    let (mut visits, mut visited) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut changes = Changes::default();
+    loop {
+        let members = node.other_members().into_iter();
+        visits.extend(members.filter(|id| visited.insert(*id)).map(|id| visit(&node, id)));
+        if visits.is_empty() {
+            runtime::next_period(ASK_EVERY).await;
+        } else if let Some(Some(id)) =
+            runtime::until(runtime::now() + ASK_EVERY, visits.next()).await
+        {
+            visited.remove(&id);
+        }
+        changes.log(node.peers.own().node_id, &node.health());
+    }
+}
+
+async fn visit(node: &Node, id: u64) -> u64 {
+    let has_answered = ask(node, id).await;
+    runtime::next_period(if has_answered { ASK_EVERY } else { ASK_AGAIN_EVERY }).await;
+    if node.peers.roster().member(id).is_none() {
+        node.peers.roster().distances.forget(id);
+    }
+    id
+}
+
+/// Calls a member once, and returns whether it has answered.
+pub(super) async fn ask(node: &Node, id: u64) -> bool {
+    let (distances, began) = (&node.peers.roster().distances, runtime::now());
+    // The member may first call back, to see that this node is no copy.
+    let deadline = distances.deadline(id, ANSWER_MAX, 2 * DIAL_TRIPS + 1);
+    let answer = runtime::until(deadline, node.peers.report(id)).await;
+    match answer.unwrap_or_else(|| Err("no answer".to_owned())) {
+        Ok((reports, round_trip)) => {
+            distances.answered(id, began, round_trip);
+            node.reports.take_in(reports, round_trip);
+            true
+        }
+        Err(cause) => {
+            distances.failed(id, began, cause);
+            false
+        }
+    }
+}

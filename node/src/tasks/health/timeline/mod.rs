@@ -1,0 +1,139 @@
+//! The tasks behind the last [`events`](crate::monitoring::events): one observes the nodes, one exchanges the events with the other
+//! members, and one stores them.
+//!
+//! Invariant: while no event happens, nothing is sent and nothing is written.
+
+mod observer;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use holdfast_proto::peer::{Event, EventList};
+use openraft::async_runtime::WatchReceiver as _;
+use prost::Message as _;
+
+use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::request::leadership::Leader;
+use crate::request::node::Node;
+use crate::runtime;
+use observer::{Observer, Sight};
+
+/// The pause between two looks, exchanges or writes. It bounds what a flood of events costs.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long a near member may take for an exchange.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// The file of the events.
+#[derive(Clone)]
+pub(crate) struct Timeline {
+    node: Arc<Node>,
+    /// The version in the file. Locked during a write, so that the last write of a stop waits for the one before.
+    stored: Arc<Mutex<u64>>,
+}
+
+impl Node {
+    /// The last events, newest first, of all namespaces. Needs no quorum.
+    pub(crate) fn recent_events(&self) -> Vec<Event> {
+        self.applied.events.all().0
+    }
+}
+
+impl Timeline {
+    /// Reads the file, and starts the tasks.
+    pub(crate) async fn start(node: &Arc<Node>) -> Timeline {
+        let timeline = Timeline { node: Arc::clone(node), stored: Arc::default() };
+        let reader = timeline.clone();
+        if let Err(error) = runtime::blocking(move || reader.load()).await {
+            tracing::info!("ignoring the file EVENTS, which only the status page uses: {error}");
+        }
+        node.tasks.spawn(observe(Arc::clone(node)));
+        node.tasks.spawn(exchange(Arc::clone(node)));
+        node.tasks.spawn(timeline.clone().store_changes());
+        timeline
+    }
+
+    /// Writes the events unless the file has them. Blocks for the disk.
+    pub(crate) fn store(&self) {
+        let mut stored = self.stored.lock().expect("no code panics while it holds this lock");
+        let (events, version) = self.node.applied.events.all();
+        if std::mem::replace(&mut *stored, version) == version {
+            return;
+        }
+        let (cluster_id, list) = (&self.node.peers.own().cluster_id, EventList { events });
+        if let Err(error) = self.node.dir.write_events(cluster_id, &list.encode_to_vec()) {
+            // A full or broken disk has its own alarm. The next event is the next attempt.
+            tracing::debug!("cannot write EVENTS: {error}");
+        }
+    }
+
+    fn load(&self) -> io::Result<()> {
+        let bytes = self.node.dir.read_events(&self.node.peers.own().cluster_id)?;
+        self.node.applied.events.merge(EventList::decode(&*bytes)?.events);
+        Ok(())
+    }
+
+    async fn store_changes(self) {
+        let mut seen = 0;
+        loop {
+            runtime::next_period(PAUSE).await;
+            let version = self.node.applied.events.version();
+            if std::mem::replace(&mut seen, version) != version {
+                let writer = self.clone();
+                runtime::blocking(move || writer.store()).await;
+            }
+        }
+    }
+}
+
+async fn observe(node: Arc<Node>) {
+    let (mut lead, mut members) = (node.lead.clone(), node.raft.server_metrics());
+    let mut observer = Observer::default();
+    loop {
+        let current = lead.borrow_and_update().clone();
+        let sight = Sight {
+            own: node.peers.own().node_id,
+            now: runtime::now(),
+            unix_ms: runtime::wall_ms(),
+            term: current.term,
+            leader: match current.leader {
+                Leader::None => None,
+                Leader::Me(_) => Some(node.peers.own().node_id),
+                Leader::Other(id) => Some(id),
+            },
+            silence: node.pace.silence(),
+            is_ready: node.readiness().is_ok(),
+            health: node.health(),
+        };
+        observer.look(&sight, &node.applied.events);
+        runtime::select! {
+            changed = lead.changed() => if changed.is_err() { return },
+            changed = members.changed() => if changed.is_err() { return },
+            () = runtime::next_period(PAUSE) => {}
+        }
+    }
+}
+
+/// Exchanges the events with each member: once after the start, and again whenever they have changed.
+async fn exchange(node: Arc<Node>) {
+    let (events, distances) = (&node.applied.events, &node.peers.roster().distances);
+    let mut told = BTreeMap::new();
+    loop {
+        let (version, mut members) = (events.version(), node.other_members());
+        told.retain(|id, _| members.contains(id));
+        // The survey finds out when a member is back.
+        let is_failing = |id| distances.link(id).is_some_and(|link| link.failed_at.is_some());
+        members.retain(|id| told.get(id) != Some(&version) && !is_failing(*id));
+        let tell = async |id| {
+            let deadline = distances.deadline(id, ANSWER_MAX, 2 * DIAL_TRIPS + 1);
+            let (own, version) = events.all();
+            let theirs = node.peers.exchange_events(id, own);
+            events.merge(runtime::until(deadline, theirs).await.flatten()?);
+            Some((id, version))
+        };
+        let answers = futures::future::join_all(members.into_iter().map(tell)).await;
+        told.extend(answers.into_iter().flatten());
+        runtime::next_period(PAUSE).await;
+    }
+}

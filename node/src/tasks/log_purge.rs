@@ -1,0 +1,206 @@
+//! How much of the log this node keeps (N3, G9).
+//!
+//! A snapshot is due after so many entries (openraft's own policy) or so many bytes; behind it so
+//! many entries are kept, or bytes, whichever is less, for nodes that were away for a moment. What
+//! a node needs that is taking in a snapshot is kept longer; see [`Transfers`].
+//!
+//! The bytes are those of the log's files, so they count across restarts. Their limit falls as the disk fills up.
+//! A leader then still keeps what its followers need, because a snapshot would take more of their disks.
+//!
+//! openraft's own purging counts entries alone and knows no such holds, so it is switched off. Nor is the
+//! snapshot that it knows of always on disk: a node that starts has applied the log again before it asks
+//! for one.
+//!
+//! Invariant: nothing is purged that is not in the durable state.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::Instant as _;
+use openraft::async_runtime::WatchReceiver as _;
+
+use crate::raft::replication::transfers::{SILENCE_MAX, Transfers};
+use crate::raft::types::{LogId, Raft};
+use crate::request::quota::{Quota, Space};
+use crate::runtime;
+use crate::store::{LogStore, StateStore};
+
+/// How often the log is checked.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often it is checked on a low disk, where it grows into the reserve meanwhile.
+const LOOK_EVERY_LOW: Duration = Duration::from_millis(100);
+/// How large the log behind the newest snapshot may become before another one is taken, and how
+/// much of it is kept behind a snapshot.
+const LOG_BYTES_MAX: u64 = 128 << 20;
+/// The same on a low disk: both parts together fill one file of the log.
+const LOG_BYTES_MIN: u64 = 4 << 20;
+
+/// Runs for the node's life.
+pub(crate) async fn watch(
+    raft: Raft,
+    log: LogStore,
+    state: StateStore,
+    transfers: Transfers,
+    quota: Arc<Quota>,
+    keep_entries: u64,
+) {
+    let metrics = raft.metrics();
+    let trim = Trim { keep_entries, bytes_in: |range| log.bytes_in(range) };
+    let mut asked = 0;
+    loop {
+        let is_low = quota.space().is_some_and(|disk| disk.is_low);
+        runtime::next_period(if is_low { LOOK_EVERY_LOW } else { LOOK_EVERY }).await;
+        let metrics = metrics.borrow_watched().clone();
+        let index = |id: Option<LogId>| id.map(|id| id.index);
+        let snapshot = index(metrics.snapshot);
+        let bytes_max = quota.space().map_or(LOG_BYTES_MAX, |disk| trim.bytes_max(disk));
+        if trim.is_snapshot_due(snapshot, bytes_max) && raft.trigger().snapshot().await.is_err() {
+            return;
+        }
+        let Some(durable) = durable(snapshot, state.synced_index()) else { continue };
+        let matched: Option<BTreeMap<u64, Option<u64>>> = (metrics.replication)
+            .map(|matched| matched.into_iter().map(|(node, id)| (node, index(id))).collect());
+        // The least that a follower has which answers, or may be restarting.
+        let mut slowest = u64::MAX;
+        for (node, answered) in metrics.heartbeat.into_iter().flatten() {
+            let silence = answered.map_or(Duration::ZERO, |at| at.elapsed());
+            transfers.note_silence(node, silence);
+            let has = matched.as_ref().and_then(|matched| *matched.get(&node)?);
+            slowest = slowest.min(has.filter(|_| silence <= SILENCE_MAX).unwrap_or(u64::MAX));
+        }
+        let Some(purgeable) = trim.purgeable(durable, bytes_max, slowest) else { continue };
+        let hold = if let Some(matched) = matched {
+            transfers.hold(runtime::now(), &matched, purgeable)
+        } else {
+            // It does not lead.
+            transfers.clear();
+            None
+        };
+        let purged = index(metrics.purged);
+        // openraft waits until nobody is being sent what is to go. A follower that is slow gets there; it would
+        // never reach an end that moves on.
+        if purged.unwrap_or(0) >= asked {
+            asked = hold.map_or(purgeable, |hold| hold.min(purgeable));
+        }
+        // An error means that consensus has stopped.
+        if purged < Some(asked) && raft.trigger().purge_log(asked).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The index up to which the state is on disk, and so is the snapshot; none if nothing is.
+fn durable(snapshot: Option<u64>, synced: u64) -> Option<u64> {
+    snapshot.filter(|_| synced > 0).map(|snapshot| snapshot.min(synced))
+}
+
+/// The limits of one log.
+struct Trim<F> {
+    keep_entries: u64,
+    /// How many bytes the entries of a range take.
+    bytes_in: F,
+}
+
+impl<F: Fn(Range<u64>) -> u64> Trim<F> {
+    /// The limit on this disk. The two parts of the log take at most half of the space above the floor, so the
+    /// log has shrunk before the disk is low.
+    fn bytes_max(&self, disk: Space) -> u64 {
+        let without_log = disk.free_bytes.saturating_add((self.bytes_in)(0..u64::MAX));
+        (without_log.saturating_sub(disk.floor_bytes) / 4).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
+    }
+
+    /// Whether the log has become long since this snapshot.
+    fn is_snapshot_due(&self, snapshot: Option<u64>, bytes_max: u64) -> bool {
+        (self.bytes_in)(snapshot.map_or(0, |snapshot| snapshot + 1)..u64::MAX) >= bytes_max
+    }
+
+    /// The index up to which nothing is kept behind a snapshot; `None` if all is. A limit below the usual one
+    /// removes no entries after `slowest`.
+    fn purgeable(&self, snapshot: u64, bytes_max: u64, slowest: u64) -> Option<u64> {
+        let beyond_entries = snapshot.checked_sub(self.keep_entries);
+        let for_room = self.beyond(snapshot, bytes_max).map(|upto| upto.min(slowest));
+        beyond_entries.max(self.beyond(snapshot, LOG_BYTES_MAX)).max(for_room)
+    }
+
+    /// The last entry that must go so that at most `bytes_max` are left up to the snapshot.
+    fn beyond(&self, snapshot: u64, bytes_max: u64) -> Option<u64> {
+        let is_too_much = |first| (self.bytes_in)(first..snapshot + 1) > bytes_max;
+        if !is_too_much(0) {
+            return None;
+        }
+        let (mut goes, mut stays) = (0, snapshot + 1);
+        while stays - goes > 1 {
+            let middle = goes.midpoint(stays);
+            if is_too_much(middle) { goes = middle } else { stays = middle }
+        }
+        Some(goes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// A log of so many entries of one size, of which 10,000 are to be kept.
+    fn log(entries: u64, entry_bytes: u64) -> Trim<impl Fn(Range<u64>) -> u64> {
+        let bytes_in = move |range: Range<u64>| {
+            range.end.min(entries).saturating_sub(range.start) * entry_bytes
+        };
+        Trim { keep_entries: 10_000, bytes_in }
+    }
+
+    // G9
+    #[test]
+    fn small_entries_are_kept_by_number() {
+        let trim = log(100_000, 100);
+        assert!(!trim.is_snapshot_due(None, LOG_BYTES_MAX));
+        for (snapshot, upto) in [(50_000, Some(40_000)), (10_000, Some(0)), (9_999, None)] {
+            assert_eq!(trim.purgeable(snapshot, LOG_BYTES_MAX, 0), upto);
+        }
+    }
+
+    // G9
+    #[test]
+    fn large_entries_are_kept_by_bytes() {
+        let trim = log(1000, MIB);
+        assert!(trim.is_snapshot_due(Some(999 - 128), LOG_BYTES_MAX));
+        assert!(!trim.is_snapshot_due(Some(1000 - 128), LOG_BYTES_MAX));
+        for (snapshot, upto) in [(900, Some(900 - 128)), (128, Some(0)), (127, None)] {
+            assert_eq!(trim.purgeable(snapshot, LOG_BYTES_MAX, 0), upto);
+        }
+    }
+
+    // G9
+    #[test]
+    fn the_limit_falls_as_the_disk_fills_up() {
+        let (floor_bytes, free_inodes, floor_inodes) = (256 * MIB, u64::MAX, 0);
+        for (free, bytes_max) in [(u64::MAX / MIB, 128), (668, 128), (256, 25), (172, 4), (0, 4)] {
+            let (free_bytes, is_low) = (free * MIB, free < 256);
+            let disk =
+                Space { node: 1, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low };
+            assert_eq!(log(100, MIB).bytes_max(disk), bytes_max * MIB, "{free} MiB are free");
+        }
+    }
+
+    // G9 N3
+    #[test]
+    fn on_a_low_disk_the_log_is_kept_for_followers_up_to_the_usual_limit() {
+        for (slowest, upto) in [(u64::MAX, 900 - 4), (850, 850), (10, 900 - 128)] {
+            assert_eq!(log(1000, MIB).purgeable(900, LOG_BYTES_MIN, slowest), Some(upto));
+        }
+    }
+
+    // A node that had been started with much to apply again purged it all, and could not be started once
+    // more after a crash.
+    #[test]
+    fn nothing_counts_as_a_snapshot_that_is_not_on_disk() {
+        assert_eq!(durable(None, 900), None);
+        assert_eq!(durable(Some(800), 900), Some(800));
+        assert_eq!(durable(Some(900), 800), Some(800));
+        assert_eq!(durable(Some(900), 0), None);
+    }
+}

@@ -1,0 +1,125 @@
+//! The keys in the membership of a secured cluster.
+//!
+//! Invariants:
+//! - A key enters the membership once: by an invitation, by the seed, or when the cluster is secured.
+//! - The seed admits only a listed name that no member has.
+//! - A node's invitation and name are revoked before the node is removed, so neither can bring it back.
+
+use holdfast_machine::{Command, Request, trust};
+use openraft::ChangeMembers;
+use tokio::sync::MutexGuard;
+
+use super::{Joiner, Refused};
+use crate::raft::types::Member;
+use crate::request::node::Node;
+use crate::runtime::Instant;
+use crate::tasks::rejoin;
+
+/// How often a member is asked for its key. A busy one misses a greeting now and then.
+const GREETINGS_MAX: usize = 10;
+
+impl Node {
+    /// Records the key of every member, so that they can use TLS. No node joins while the guard lives.
+    pub(crate) async fn record_keys(
+        &self,
+        own_key: &str,
+        deadline: Instant,
+    ) -> Result<MutexGuard<'_, ()>, Refused> {
+        let change = self.changing.lock().await;
+        self.must_lead()?;
+        let mut members = self.peers.roster().members();
+        for (id, member) in &mut members {
+            member.key = match *id == self.peers.own().node_id {
+                true => own_key.to_owned(),
+                false => self.key_of(*id).await?,
+            };
+        }
+        self.change(ChangeMembers::SetNodes(members), deadline).await?;
+        Ok(change)
+    }
+
+    async fn key_of(&self, id: u64) -> Result<String, Refused> {
+        for _ in 0..GREETINGS_MAX {
+            if let Some(answer) = rejoin::greet(&self.peers, id).await {
+                return Ok(answer.key);
+            }
+        }
+        Err(Refused::Away(format!(
+            "n{id} does not answer; start or remove it, because every member must tell its key"
+        )))
+    }
+
+    /// Checks the key of a node that joins, or that reports a new address for its `recorded` row.
+    pub(super) fn must_be_invited(
+        &self,
+        Joiner { member: joiner, secret, .. }: &Joiner,
+        recorded: Option<&Member>,
+    ) -> Result<(), Refused> {
+        let state = self.applied.state();
+        if trust::authority(&state).map_err(failed)?.is_none() {
+            return Ok(());
+        }
+        let is_its =
+            |row: &trust::Invitation| !row.is_revoked && row.used_by.as_ref() == Some(&joiner.key);
+        let seed = trust::seed(&state).map_err(failed)?;
+        let is_welcome = match recorded {
+            Some(recorded) => recorded.key == joiner.key,
+            None if self.peers.roster().holder(&joiner.key).is_some() => false,
+            None if secret.is_some() && *secret == seed.hash => {
+                return self.must_be_admitted(&seed, &joiner.client_endpoint);
+            }
+            None => trust::invitations(&state).map_err(failed)?.iter().any(is_its),
+        };
+        is_welcome.then_some(()).ok_or(Refused::NotInvited)
+    }
+
+    fn must_be_admitted(&self, seed: &trust::Seed, name: &str) -> Result<(), Refused> {
+        let members = self.peers.roster().members();
+        match members.iter().find(|(_, member)| member.client_endpoint == name) {
+            Some((id, _)) => Err(Refused::Name(format!(
+                "{name} is the name of n{id}, but this data directory is new. Is the disk mounted? If the \
+                 data is lost, run holdfast members replace n{id}"
+            ))),
+            None if seed.names.contains(name) => Ok(()),
+            None => Err(Refused::Name(format!(
+                "the cluster does not admit {name}: the name was removed, or is new. To admit it, run \
+                 holdfast members admit {name}"
+            ))),
+        }
+    }
+
+    /// Revokes the invitation and the name of a node that is about to be removed.
+    pub(super) async fn dismiss(&self, leaving: &Member, deadline: Instant) -> Result<(), Refused> {
+        if leaving.key.is_empty() {
+            return Ok(());
+        }
+        self.revoke_name(leaving, deadline).await?;
+        self.revoke("invitation", trust::Command::Dismiss { key: leaving.key.clone() }, deadline)
+            .await
+    }
+
+    /// Takes the name of a member's row out of the seed, if it is there.
+    pub(super) async fn revoke_name(&self, of: &Member, deadline: Instant) -> Result<(), Refused> {
+        let name = &of.client_endpoint;
+        if !trust::seed(&self.applied.state()).map_err(failed)?.names.contains(name) {
+            return Ok(());
+        }
+        let (admit, revoke) = (Default::default(), [name.clone()].into());
+        self.revoke("name", trust::Command::Seed { hash: None, admit, revoke }, deadline).await
+    }
+
+    async fn revoke(
+        &self,
+        what: &str,
+        command: trust::Command,
+        deadline: Instant,
+    ) -> Result<(), Refused> {
+        let request = Request { origin: None, command: Command::Trust(command) };
+        let late = |_| Refused::Failed(format!("the node's {what} was not revoked in time"));
+        self.write(request, deadline).await.map(drop).map_err(late)
+    }
+}
+
+fn failed(fault: holdfast_machine::Fault) -> Refused {
+    Refused::Failed(fault.to_string())
+}

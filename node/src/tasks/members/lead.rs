@@ -1,0 +1,153 @@
+//! The other members as the leader sees them, and handing the lead to one of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_proto::v1;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::VoteRequest;
+
+use super::{CAUGHT_UP_ENTRIES, Refused, best_heir};
+use crate::raft::types::{LogId, Raft, Vote};
+use crate::request::leadership::{Epoch, Lead, Leader};
+use crate::request::node::Node;
+use crate::runtime::{self, Instant};
+
+/// A near member that has not answered for so long, beyond a heartbeat interval, is silent. A busy disk answers sooner.
+const SILENT_AFTER: Duration = Duration::from_secs(1);
+/// How long a near heir may take to show that it is fit: it may just have started.
+const FIT_WITHIN: Duration = Duration::from_millis(500);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// The request to take over, the heir's election and its first heartbeat take two round trips.
+const HAND_OVER_TRIPS: u32 = 3;
+
+/// How long ago each other member last answered, or was first addressed; empty unless this node leads.
+pub(crate) fn silent(node: &Node) -> BTreeMap<u64, Duration> {
+    let Leader::Me(epoch) = node.lead.borrow().leader.clone() else { return BTreeMap::new() };
+    let silent = |id| match id == node.peers.own().node_id {
+        true => Duration::ZERO,
+        false => Duration::from_millis(node.follower(&epoch, id).silent_ms),
+    };
+    node.peers.roster().members().into_keys().map(|id| (id, silent(id))).collect()
+}
+
+impl Node {
+    /// What this node, as the leader in an epoch, knows of another member.
+    pub(crate) fn follower(&self, epoch: &Epoch, id: u64) -> v1::Follower {
+        let roster = self.peers.roster();
+        let contact = roster.followed.contact(id, epoch.term);
+        let silent = contact.as_ref().map_or(epoch.since, |contact| contact.heard).elapsed();
+        let limit = roster.distances.patience(id, SILENT_AFTER + self.pace.heartbeat(), 2);
+        let overdue = || (silent > limit).then(|| "it does not answer the leader".to_owned());
+        let (matched, last) = {
+            let metrics = self.raft.data_metrics();
+            let metrics = metrics.borrow_watched();
+            let matched = metrics.replication.as_ref().and_then(|all| *all.get(&id)?);
+            (matched.map(|matched| matched.index), metrics.last_log.map(|last| last.index))
+        };
+        let committed = self.applied.index();
+        let (error, entries) = contact.map(|it| (it.error, it.entries_error)).unwrap_or_default();
+        let entries = entries.filter(|(since, _)| matched < last && since.elapsed() > limit);
+        let entries =
+            entries.map(|(_, cause)| format!("it answers, but takes no entries: {cause}"));
+        let is_near = matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= committed);
+        v1::Follower {
+            node_id: id,
+            silent_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
+            error: error.or_else(overdue).or(entries).unwrap_or_default(),
+            matched_index: matched,
+            behind: !is_near || self.snapshots.transfers.is_under_way(id),
+        }
+    }
+
+    /// Until when to wait for a hand-over that takes at most `near` between near nodes.
+    pub(crate) fn hand_over_deadline(&self, near: Duration) -> Instant {
+        runtime::now() + self.peers.roster().distances.patience_for_any(near, HAND_OVER_TRIPS)
+    }
+
+    /// Moves the lead, to the most up-to-date voter if none is named.
+    pub(crate) async fn move_lead(
+        &self,
+        to: Option<u64>,
+        deadline: Instant,
+    ) -> Result<(), Refused> {
+        let epoch = self.must_lead()?;
+        let answers = |id| self.follower(&epoch, id).error.is_empty();
+        let no_heir = Refused::QuorumAtRisk { alive: 1, voters: 1, needed: 2 };
+        let heir = to.or_else(|| best_heir(&self.raft, answers)).ok_or(no_heir)?;
+        if heir == self.peers.own().node_id {
+            return Ok(());
+        }
+        if !self.raft.voter_ids().any(|voter| voter == heir) {
+            return Err(Refused::Unknown(heir));
+        }
+        self.must_be_fit(&epoch, heir, deadline).await?;
+        let mut lead = self.lead.clone();
+        self.transfer_lead(epoch.term, heir).await;
+        let is_decided =
+            |lead: &Lead| lead.term > epoch.term && !matches!(lead.leader, Leader::None);
+        let is_wanted = |id| to.is_none_or(|to| to == id);
+        match runtime::until(deadline, lead.wait_for(is_decided)).await {
+            Some(Ok(lead)) if matches!(lead.leader, Leader::Other(id) if is_wanted(id)) => Ok(()),
+            Some(_) | None => Err(Refused::Failed(format!("n{heir} did not take over in time"))),
+        }
+    }
+
+    /// Tells an heir to take over from this node, the leader of a term. Proposals are refused from now on.
+    pub(crate) async fn transfer_lead(&self, term: u64, heir: u64) {
+        let patience = Duration::from_millis(2 * self.config.election_max_ms);
+        let (deadline, raft) = (self.hand_over_deadline(patience), self.raft.clone());
+        // It outlives a caller that hangs up, and ends by itself.
+        runtime::spawn(async move {
+            runtime::sleep(deadline.saturating_duration_since(runtime::now())).await;
+            step_down(&raft, term, heir).await;
+        });
+        // An error means that consensus has stopped, and the node with it.
+        let _ = self.raft.trigger().transfer_leader(heir).await;
+    }
+
+    async fn must_be_fit(
+        &self,
+        epoch: &Epoch,
+        heir: u64,
+        deadline: Instant,
+    ) -> Result<(), Refused> {
+        let deadline = deadline.min(self.peers.roster().distances.deadline(heir, FIT_WITHIN, 1));
+        loop {
+            let why = match self.follower(epoch, heir) {
+                follower if !follower.error.is_empty() => {
+                    format!("n{heir} cannot lead, because it does not answer: {}", follower.error)
+                }
+                follower if follower.behind => {
+                    format!("n{heir} cannot lead before it has caught up")
+                }
+                _ => return self.must_lead().map(drop),
+            };
+            if runtime::now() + LOOK_EVERY >= deadline {
+                return Err(Refused::Away(why));
+            }
+            runtime::sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+/// Ends a term whose hand-over has failed, so that there is an election.
+///
+/// openraft 0.10.0-alpha.37 would refuse proposals and send heartbeats for good, and has no call to step down. So
+/// this node votes for the heir in the next term, as it would have done if the heir had asked.
+async fn step_down(raft: &Raft, term: u64, heir: u64) {
+    let still_leads = {
+        let metrics = raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.state.is_leader() && metrics.vote.leader_id.term == term
+    };
+    if still_leads {
+        tracing::warn!(term, "n{heir} did not take over; stepping down for an election");
+        // A vote that nobody receives elects nobody. The heir's real request is checked against the log again.
+        let longest = Some(LogId::new_term_index(term + 1, 0));
+        let mut request = VoteRequest::new(Vote::new(term + 1, heir), longest);
+        request.leadership_transfer = true;
+        // An error means that consensus has stopped.
+        let _ = raft.vote(request).await;
+    }
+}

@@ -1,0 +1,303 @@
+//! When voters on copied directories continue as a new cluster (decision 25).
+//!
+//! If the unmoved voters cannot elect a leader, nobody can vouch for the copies. Once all voters are present, the one
+//! with the best log decides on a *fork*. It tells the others in each greeting, and they follow. `serve::fork` carries
+//! that out in the directory.
+//!
+//! Safety needs no agreement: each decision has its own cluster id, only its founder has the first state, and it
+//! names one directory for each voter. The waits here only keep a fork from losing data or taking a node needlessly.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use holdfast_proto::peer;
+use uuid::Uuid;
+
+use super::{describe, greet_all};
+use crate::raft::roster::Trust;
+use crate::request::node::Node;
+use crate::runtime::{self, Instant};
+use crate::store::boot_count::{Fork, Guest};
+
+/// Pause between two looks.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How long all voters must be present if all are copies. Their originals may be starting.
+const STEADY_COPIES: Duration = Duration::from_secs(1);
+/// The same if the fork takes an unmoved node, which its old cluster then loses.
+const STEADY_UNMOVED: Duration = Duration::from_secs(5);
+/// After how long the log says what this node waits for.
+const TELL_AFTER: Duration = Duration::from_secs(2);
+
+/// A process that answers as a member.
+#[derive(Clone, Debug, Default)]
+struct Present {
+    id: u64,
+    nonce: u64,
+    endpoint: String,
+    /// `None` from an older release.
+    standing: Option<peer::Standing>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Plan {
+    /// No voter is in doubt, or the others can vouch for it.
+    Nothing,
+    Wait(String),
+    Found,
+}
+
+/// Returns when this node is to take part in a fork.
+pub(crate) async fn decided(node: &Node) -> Fork {
+    let roster = node.peers.roster();
+    // Since when the plan has been what it is, and whether the log has it.
+    let (mut plan, mut since, mut is_told) = (Plan::Nothing, runtime::now(), false);
+    loop {
+        if let Some(fork) = roster.forks.take_invitation().filter(|fork| accepts(node, fork)) {
+            return fork;
+        }
+        let is_due = roster.forks.take_met_copy() || roster.is_in_doubt() || plan != Plan::Nothing;
+        let present = if is_due { gather(node).await } else { Vec::new() };
+        let next = look(node, &present);
+        if next != plan {
+            (plan, since, is_told) = (next, runtime::now(), false);
+        }
+        let waits = match &plan {
+            Plan::Nothing => None,
+            Plan::Wait(waits) => Some(waits.clone()),
+            Plan::Found if is_steady(&present, since) => return decide(node, &present),
+            Plan::Found => Some(about_to_found(roster.own().node_id)),
+        };
+        if let Some(waits) = waits.as_ref().filter(|_| !is_told && since.elapsed() > TELL_AFTER) {
+            tracing::warn!("{waits}; see holdfast status");
+            is_told = true;
+        }
+        roster.forks.set_waits(waits);
+        runtime::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// A copy that was not present may follow too, and remains in doubt until the new cluster vouches for it.
+fn accepts(node: &Node, fork: &Fork) -> bool {
+    let (own, standing) = (node.peers.own(), describe(node));
+    let term = standing.progress.map_or(0, |progress| progress.term);
+    (standing.in_doubt || fork.has_guest(own.node_id, own.ticket))
+        && fork.follows(term, node.applied.index())
+}
+
+/// This node, and then all others that answer as members.
+async fn gather(node: &Node) -> Vec<Present> {
+    let (own, roster) = (node.peers.own(), node.peers.roster());
+    let answers = greet_all(&node.peers).await.into_iter().filter(|(_, answer)| {
+        let incarnation = roster.member(answer.node_id).map(|member| member.incarnation);
+        answer.cluster_id == own.cluster_id && incarnation == Some(answer.incarnation)
+    });
+    let others = answers.map(|(endpoint, answer)| Present {
+        id: answer.node_id,
+        nonce: answer.nonce,
+        endpoint,
+        standing: answer.standing,
+    });
+    let (endpoint, standing) = (own.peer_endpoint.clone(), Some(describe(node)));
+    let this = Present { id: own.node_id, nonce: own.nonce, endpoint, standing };
+    std::iter::once(this).chain(others).collect()
+}
+
+fn look(node: &Node, present: &[Present]) -> Plan {
+    if let Some(fork) = &node.peers.own().fork
+        && node.peers.roster().trust() == Trust::Votes
+    {
+        return Plan::Wait(format!(
+            "the new cluster waits for its first state from n{}",
+            fork.founder
+        ));
+    }
+    let is_clock_behind =
+        || runtime::wall_ms().saturating_mul(1000) <= node.applied.state().header().revision;
+    match plan(present) {
+        Plan::Found if is_clock_behind() => Plan::Wait(format!(
+            "the clock of n{} is behind the data, and new ids come from the clock; set it",
+            node.peers.own().node_id
+        )),
+        plan @ (Plan::Nothing | Plan::Wait(_) | Plan::Found) => plan,
+    }
+}
+
+/// What the first of these nodes is to do.
+fn plan(present: &[Present]) -> Plan {
+    // A node that is starting counts as absent.
+    let standings: BTreeMap<u64, &peer::Standing> = (present.iter().rev())
+        .filter_map(|it| Some((it.id, it.standing.as_ref().filter(|it| it.ticket != 0)?)))
+        .collect();
+    let Some(own) = present.first() else { return Plan::Nothing };
+    let voters = standings.get(&own.id).map(|own| voters_of(own)).unwrap_or_default();
+    let ids = |holds: &dyn Fn(u64) -> bool| -> Vec<u64> {
+        voters.iter().copied().filter(|id| holds(*id)).collect()
+    };
+    let copies = ids(&|id| standings.get(&id).is_some_and(|it| it.in_doubt));
+    if copies.is_empty() || has_leader(&standings) || can_elect(&standings) {
+        return Plan::Nothing;
+    }
+    let answers = |id| present.iter().filter(move |it| it.id == id);
+    let old = ids(&|id| answers(id).any(|it| it.standing.is_none()));
+    let missing = ids(&|id| !standings.contains_key(&id) && !old.contains(&id));
+    let twins = ids(&|id| answers(id).map(|it| it.nonce).collect::<BTreeSet<_>>().len() > 1);
+    let wait = |what: &str, ids: &[u64]| {
+        Plan::Wait(format!("the moved directories ({}) wait {what} {}", names(&copies), names(ids)))
+    };
+    if !missing.is_empty() {
+        return wait("for", &missing);
+    } else if !old.is_empty() {
+        return wait("for an upgrade to this release of", &old);
+    } else if !twins.is_empty() {
+        return wait("until only one process runs as", &twins);
+    }
+    let can_found =
+        standings.iter().filter(|(id, it)| voters.contains(id) && voters_of(it).contains(id));
+    match can_found.max_by_key(|(id, it)| (last(it), std::cmp::Reverse(**id))) {
+        Some((best, _)) if *best != own.id => Plan::Wait(about_to_found(*best)),
+        Some(_) => Plan::Found,
+        None => Plan::Nothing,
+    }
+}
+
+/// Whether a node leads a quorum, or follows a leader that is not among these.
+fn has_leader(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
+    let is_powerless = |id| standings.get(&id).is_some_and(|it| !it.in_doubt && it.leader_id == 0);
+    standings.values().any(|it| it.leader_id != 0 && !is_powerless(it.leader_id))
+}
+
+/// Whether an unmoved node can win an election among the unmoved ones, by its own log.
+fn can_elect(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
+    standings.iter().any(|(id, candidate)| {
+        let grants = |voter: &&u64| {
+            standings.get(voter).is_some_and(|it| !it.in_doubt && last(it) <= last(candidate))
+        };
+        let elects = |set: &peer::Voters| {
+            2 * set.node_ids.iter().filter(grants).count() > set.node_ids.len()
+        };
+        !candidate.in_doubt
+            && voters_of(candidate).contains(id)
+            && candidate.voters.iter().all(elects)
+    })
+}
+
+fn is_steady(present: &[Present], since: Instant) -> bool {
+    let are_copies = present.iter().flat_map(|it| &it.standing).all(|it| it.in_doubt);
+    since.elapsed() >= if are_copies { STEADY_COPIES } else { STEADY_UNMOVED }
+}
+
+fn decide(node: &Node, present: &[Present]) -> Fork {
+    let own = node.peers.own();
+    let old = Uuid::try_parse(&own.cluster_id).expect("it was made from the bytes of a UUID");
+    let (from, to) = (own.cluster_id.clone(), Fork::id_from(old).to_string());
+    let mut fork =
+        Fork { from, to, founder: own.node_id, term: 0, index: 0, guests: BTreeMap::new() };
+    for Present { id, endpoint, standing, .. } in present {
+        let Some(standing) = standing else { continue };
+        let (term, index) = last(standing);
+        fork.term = fork.term.max(standing.progress.map_or(0, |it| it.term).max(term) + 1);
+        fork.index = fork.index.max(index + 1);
+        let guest = Guest { ticket: standing.ticket, peer_endpoint: endpoint.clone() };
+        fork.guests.entry(*id).or_insert(guest);
+    }
+    fork
+}
+
+fn voters_of(standing: &peer::Standing) -> BTreeSet<u64> {
+    standing.voters.iter().flat_map(|set| set.node_ids.iter().copied()).collect()
+}
+
+/// The term and the index of a node's last entry.
+fn last(standing: &peer::Standing) -> (u64, u64) {
+    standing.progress.and_then(|it| it.last).map_or((0, 0), |last| (last.term, last.index))
+}
+
+fn about_to_found(id: u64) -> String {
+    format!("all voters are present, and n{id} is about to continue with them as a new cluster")
+}
+
+fn names(ids: &[u64]) -> String {
+    ids.iter().map(|id| format!("n{id}")).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Voters from n1 on, with equal logs: `c` is a copy, `u` is unmoved, and `-` is absent.
+    fn voters(kinds: &str) -> Vec<Present> {
+        let node_ids: Vec<u64> = (1..).take(kinds.len()).collect();
+        let present = |(id, kind)| {
+            let standing = peer::Standing {
+                in_doubt: kind == 'c',
+                ticket: id,
+                voters: vec![peer::Voters { node_ids: node_ids.clone() }],
+                ..Default::default()
+            };
+            Present { id, standing: Some(standing), ..Present::default() }
+        };
+        (1..).zip(kinds.chars()).filter(|(_, kind)| *kind != '-').map(present).collect()
+    }
+
+    fn of(present: &mut [Present], id: usize) -> &mut peer::Standing {
+        present[id - 1].standing.as_mut().expect("a standing")
+    }
+
+    fn ends_at(term: u64, index: u64) -> Option<peer::Progress> {
+        Some(peer::Progress { term, last: Some(peer::LogId { term, index }) })
+    }
+
+    fn waits(present: &[Present], end: &str) -> bool {
+        matches!(plan(present), Plan::Wait(text) if text.ends_with(end))
+    }
+
+    // N12
+    #[test]
+    fn all_voters_fork_unless_the_unmoved_ones_are_a_quorum() {
+        for kinds in ["ccc", "ccu", "ucc", "cu", "uc", "ccuu", "cccuu"] {
+            assert_eq!(plan(&voters(kinds)), Plan::Found, "{kinds}");
+        }
+        for kinds in ["cuu", "uuu", "u--", "ccuuu", "c-uuu"] {
+            assert_eq!(plan(&voters(kinds)), Plan::Nothing, "{kinds}");
+        }
+        assert!(waits(&voters("cc-"), "(n1, n2) wait for n3") && waits(&voters("uc-"), "for n3"));
+    }
+
+    #[test]
+    fn the_best_log_founds() {
+        let mut present = voters("ccc");
+        (of(&mut present, 1).progress, of(&mut present, 3).progress) =
+            (ends_at(2, 90), ends_at(3, 9));
+        assert_eq!(plan(&present), Plan::Wait(about_to_found(3)));
+        present.reverse();
+        assert_eq!(plan(&present), Plan::Found);
+    }
+
+    #[test]
+    fn unmoved_voters_that_disagree_on_the_members_cannot_vouch() {
+        let mut present = voters("cuu");
+        of(&mut present, 1).progress = ends_at(1, 9);
+        of(&mut present, 2).voters[0].node_ids = vec![1, 2];
+        of(&mut present, 3).voters[0].node_ids = vec![1, 2];
+        assert_eq!(plan(&present), Plan::Found);
+    }
+
+    #[test]
+    fn no_node_is_taken_from_originals_that_may_run() {
+        let mut present = voters("cccuu");
+        for (leader, expected) in [(1, Plan::Nothing), (4, Plan::Nothing), (5, Plan::Found)] {
+            of(&mut present, 4).leader_id = leader;
+            assert_eq!(plan(&present), expected, "n4 follows n{leader}");
+        }
+        let mut present = voters("ccu");
+        present.push(Present { nonce: 7, ..present[1].clone() });
+        assert!(waits(&present, "only one process runs as n2"));
+    }
+
+    #[test]
+    fn an_older_release_must_be_upgraded_first() {
+        let mut present = voters("ccu");
+        present[2].standing = None;
+        assert!(waits(&present, "an upgrade to this release of n3"));
+    }
+}

@@ -1,0 +1,75 @@
+//! The verdict of this node on the cluster, and its own links.
+//!
+//! Every node shows every member, so that a dead leader keeps its series.
+
+use std::fmt;
+use std::time::Duration;
+
+use holdfast_proto::v1::{BrokenLink, Link, MemberHealth, MemberState, Verdict};
+use prometheus_client::registry::Unit;
+
+use super::page::Page;
+use crate::request::node::Node;
+
+const VERDICTS: [(Verdict, &str); 3] = [
+    (Verdict::Healthy, "healthy"),
+    (Verdict::Degraded, "degraded"),
+    (Verdict::NoQuorum, "no-quorum"),
+];
+const STATES: [(MemberState, &str); 3] = [
+    (MemberState::Sound, "sound"),
+    (MemberState::NotReady, "not-ready"),
+    (MemberState::Silent, "silent"),
+];
+
+pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
+    let health = node.health();
+    let verdict = health.verdict();
+    page.gauge_by(
+        "cluster_verdict",
+        "Whether this is the verdict of this node on the cluster",
+        VERDICTS.map(|(it, name)| ([("verdict", name.to_owned())], u64::from(it == verdict))),
+    )?;
+    // A node that cannot judge says nothing of the spare and the members.
+    let judged = Some(&health).filter(|_| verdict != Verdict::Unspecified);
+    page.gauge_by(
+        "cluster_can_lose",
+        "Voters that may fail now without stopping writes",
+        judged.map(|health| ([], u64::from(health.can_lose))),
+    )?;
+    let states = |member: &MemberHealth| {
+        STATES.map(|(state, name)| {
+            let labels = [("node", member.node_id.to_string()), ("state", name.to_owned())];
+            (labels, u64::from(state == member.state()))
+        })
+    };
+    let members = judged.into_iter().flat_map(|health| &health.members);
+    page.gauge_by("member_state", "Whether a member is in this state", members.flat_map(states))?;
+    let ends = |link: &BrokenLink| {
+        [("from", link.from_node_id.to_string()), ("to", link.to_node_id.to_string())]
+    };
+    page.gauge_by(
+        "cluster_broken_link",
+        "1 for each link that fails although the leader reaches both of its ends",
+        health.broken_links.iter().map(|link| (ends(link), 1)),
+    )?;
+    let own = health.members.iter().filter(|member| member.node_id == node.peers.own().node_id);
+    links(own.flat_map(|own| &own.report).flat_map(|report| &report.links).collect(), page)
+}
+
+fn links(links: Vec<&Link>, page: &mut Page<'_>) -> fmt::Result {
+    let to = |link: &Link| [("node", link.node_id.to_string())];
+    page.gauge_by(
+        "link_failing",
+        "Whether the last call of this node to another one failed",
+        links.iter().map(|link| (to(link), u64::from(link.failing))),
+    )?;
+    let seconds = |link: &Link| Some(Duration::from_micros(link.round_trip_us?).as_secs_f64());
+    let working = links.iter().filter(|link| !link.failing);
+    page.gauge_in(
+        "link_round_trip",
+        "Median of the last round trips from this node to another one",
+        &Unit::Seconds,
+        working.filter_map(|link| Some((to(link), seconds(link)?))),
+    )
+}
