@@ -128,13 +128,7 @@ impl ChangeSources {
     /// # Errors
     /// As for any read.
     pub async fn get(&self, change_source: i64) -> Result<Option<ChangeSource>, Error> {
-        let request = proto::GetChangeSourceRequest {
-            read: self.client.read_options(),
-            namespace: self.namespace(),
-            changesource_id: change_source,
-            with_line: false,
-        };
-        Ok(self.client.read(request).await?.changesource.map(ChangeSource::from))
+        Ok(self.read(change_source, false).await?.changesource.map(ChangeSource::from))
     }
 
     /// Returns the live leases that wait in line for a change source or its group, in the order in which they
@@ -143,13 +137,7 @@ impl ChangeSources {
     /// # Errors
     /// As for any read.
     pub async fn waiting(&self, change_source: i64) -> Result<Option<Vec<u64>>, Error> {
-        let request = proto::GetChangeSourceRequest {
-            read: self.client.read_options(),
-            namespace: self.namespace(),
-            changesource_id: change_source,
-            with_line: true,
-        };
-        Ok(self.client.read(request).await?.line.map(|line| line.lease_ids))
+        Ok(self.read(change_source, true).await?.line.map(|queue| queue.lease_ids))
     }
 
     /// Lists the change sources of the namespace by id. `active` selects the owned (true) or the free ones
@@ -278,6 +266,17 @@ impl ChangeSources {
 
     fn namespace(&self) -> String {
         self.client.namespace().to_owned()
+    }
+
+    async fn read(
+        &self,
+        id: i64,
+        with_line: bool,
+    ) -> Result<proto::GetChangeSourceResponse, Error> {
+        let (read, namespace) = (self.client.read_options(), self.namespace());
+        let request =
+            proto::GetChangeSourceRequest { read, namespace, changesource_id: id, with_line };
+        self.client.read(request).await
     }
 
     async fn set(

@@ -9,7 +9,7 @@ use holdfast_proto::v1 as proto;
 
 use super::instance::Instance;
 use crate::engine::{Client, Numbered, Sort, numbered};
-use crate::ground::Error;
+use crate::ground::{Error, millis};
 
 /// The masters of one namespace. See [`Client::masters`](crate::Client::masters).
 #[derive(Debug, Clone)]
@@ -175,8 +175,8 @@ impl Masters {
             namespace: self.namespace(),
             name: name.to_owned(),
             instance: instance.secret().to_vec(),
-            ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
-            grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX),
+            ttl_ms: millis(ttl),
+            grace_ms: millis(grace),
         };
         let response = self.client.write(request).await?;
         match response.outcome {

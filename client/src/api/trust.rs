@@ -6,7 +6,7 @@ use holdfast_proto::secrets::{CredentialFile, JoinLine, Token};
 use holdfast_proto::v1 as proto;
 
 use crate::engine::{Client, numbered};
-use crate::ground::Error;
+use crate::ground::{Error, millis};
 
 /// The calls behind `holdfast clients`, `holdfast trust` and `holdfast members invite`. Cloning is cheap.
 ///
@@ -89,7 +89,7 @@ impl Trust {
     /// # Errors
     /// As for any write.
     pub async fn invite(&self, line: &JoinLine, ttl: Duration) -> Result<(), Error> {
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let ttl_ms = millis(ttl);
         let secret_hash = line.secret.hash().to_vec();
         self.client.administer(proto::InviteRequest { secret_hash, ttl_ms }).await.map(drop)
     }

@@ -90,6 +90,21 @@ impl Answer {
         Answer::Refused(Refusal { reach, reason, code, message, fields, header })
     }
 
+    /// An unknown outcome for which the node has given no reason.
+    pub(crate) fn unknown(message: String) -> Answer {
+        Answer::Unknown { reason: None, message, header: None }
+    }
+
+    /// The reason, if a node gave one, and the message.
+    pub(crate) fn describe(&self) -> (Option<String>, String) {
+        match self {
+            Answer::Refused(Refusal { reason, message, .. })
+            | Answer::Elsewhere { reason, message, .. } => (Some(reason.clone()), message.clone()),
+            Answer::Unknown { reason, message, .. } => (reason.clone(), message.clone()),
+            Answer::NotSent { message } => (None, message.clone()),
+        }
+    }
+
     /// What the answer is worth if it came from a node of another cluster: nothing was done in ours
     /// if that node did nothing.
     pub(crate) fn in_foreign_cluster(self, message: String) -> Answer {
@@ -131,8 +146,7 @@ impl Answer {
         }
         // With these either side says that the time was up.
         let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
-        let message = if is_late { SILENCE.to_owned() } else { deepest_cause(status) };
-        Answer::Unknown { reason: None, message, header: None }
+        Answer::unknown(if is_late { SILENCE.to_owned() } else { deepest_cause(status) })
     }
 }
 

@@ -28,21 +28,18 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use super::answer::{Answer, spoils_connection};
+use super::answer::Answer;
 use super::cluster_id::ClusterId;
 use super::endpoint::Endpoint;
 use super::hedge::{Class, Hedge};
 use super::pool::Pool;
 use super::progress::{Flight, Kind, Progress};
+use super::retry::backoff;
 use super::rpc::{self, Call};
 use crate::ground::{Deadline, Error};
 
 /// Longest request that may get an early copy, in bytes. Longer ones take their time on a slow link.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// Pause after all endpoints have failed once; doubles from round to round.
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// Longest pause between rounds: about an election, after which a leader can be found.
-const PAUSE_MAX: Duration = Duration::from_millis(400);
 /// In how much of a first run's time nodes may carry copies out. They hold a copy until nearly the end
 /// of that while there is no leader, and the rest is for their word that it was not carried out: too
 /// late, that leaves the outcome unknown.
@@ -113,7 +110,7 @@ pub(crate) async fn run_again<C: Call>(
     };
     let closing = carried_out_by.remaining().mul_f64(CLOSING_SHARE).min(CLOSING_MAX);
     if let Some(faults) = pool.faults() {
-        progress.note_faults(faults);
+        progress.attempts = faults;
         return Err(progress.give_up());
     }
     loop {
@@ -141,9 +138,9 @@ pub(crate) async fn run_again<C: Call>(
                     if remaining.is_zero() || progress.trusts_nobody() {
                         return Err(progress.give_up());
                     }
-                    pause = Some(round.pause().min(remaining));
+                    pause = Some(backoff(round.number).min(remaining));
                 }
-                None => pause = Some(round.pause()),
+                None => pause = Some(backoff(round.number)),
             }
         }
         let due = hedge.due().filter(|_| may_hedge);
@@ -206,31 +203,24 @@ async fn transmit<C: Call>(
     sent: &AtomicU32,
     load: &impl Fn(bool) -> C,
 ) -> Flight<C::Response> {
-    let unsent = |endpoint, message| Flight {
+    let unsent = |endpoint, answer| Flight {
         endpoint,
         was_sent: false,
         was_resent: false,
-        result: Err(Answer::NotSent { message }),
+        result: Err(answer),
     };
     let connection = match endpoint.connection().await {
         Ok(connection) => connection,
-        Err(message) => return unsent(endpoint, message.to_string()),
+        Err(answer) => return unsent(endpoint, answer),
     };
     if deadline.has_passed() {
-        return unsent(endpoint, "connected too late to send".to_owned());
+        let message = "connected too late to send".to_owned();
+        return unsent(endpoint, Answer::NotSent { message });
     }
     let was_resent = sent.fetch_add(1, Ordering::Relaxed) > 0;
     let request = load(was_resent);
-    let result = match rpc::send(&connection, request, deadline.remaining(), cluster.as_ref()).await
-    {
-        Ok(response) => Ok(response),
-        Err(status) => {
-            if spoils_connection(&status) {
-                endpoint.forget(&connection);
-            }
-            Err(Answer::from_status(&status))
-        }
-    };
+    let result = rpc::send(&connection, request, deadline.remaining(), cluster.as_ref()).await;
+    let result = result.map_err(|status| endpoint.failed(&connection, &status));
     Flight { endpoint, was_sent: true, was_resent, result }
 }
 
@@ -257,13 +247,6 @@ impl Round {
 
     fn land(&mut self, endpoint: &Endpoint) {
         self.in_flight.remove(endpoint.address());
-    }
-
-    /// How long to wait before the next round, with jitter, so that clients that failed together
-    /// do not come back together.
-    fn pause(&self) -> Duration {
-        let longest = (PAUSE_FIRST * (1 << self.number.min(8))).min(PAUSE_MAX);
-        longest.mul_f64(rand::random_range(0.5..1.0))
     }
 
     fn begin_again(&mut self) {

@@ -1,6 +1,6 @@
 //! The client: what its facades share, and how a call goes through it.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
@@ -15,7 +15,7 @@ use super::pool::Pool;
 use super::progress::Kind;
 use super::rpc::{Call, Write};
 use super::session::{Session, Sessions};
-use crate::ground::{BootTime, ClientConfig, Deadline, Error};
+use crate::ground::{BootTime, ClientConfig, Deadline, Error, locked};
 
 /// Most spare sessions. Each new lease takes one, so a few are enough for many tasks.
 const SPARES_MAX: usize = 16;
@@ -61,10 +61,6 @@ impl Shared {
         let (spares, closing) = (Mutex::default(), watch::Sender::new(()));
         Arc::new(Shared { pool, sessions, queue, spares, closing, exit_began: OnceLock::new() })
     }
-
-    fn spares(&self) -> MutexGuard<'_, Vec<Arc<Session>>> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Client {
@@ -91,7 +87,7 @@ impl Client {
         let own = credential.as_ref().and_then(|credential| credential.file().namespace.as_deref());
         let namespace = Arc::from(own.filter(|_| is_unnamed).unwrap_or(&config.namespace));
         let call_timeout = config.call_timeout;
-        let sessions = Sessions::new(config.session_idle);
+        let sessions = Sessions::new(config.session_idle, None);
         let pool = Arc::new(Pool::new(Arc::new(config), credential));
         let shared = Shared::new(pool, sessions, Arc::default());
         Client { shared, namespace, call_timeout, reads_locally: false }
@@ -123,14 +119,14 @@ impl Client {
     /// The same client with a session that it shares with nobody but its clones.
     pub(crate) fn with_own_session(&self) -> Client {
         let pool = self.shared.pool.clone();
-        let spare = self.shared.spares().pop();
-        let sessions = Sessions::starting_with(pool.config().session_idle, spare);
+        let spare = locked(&self.shared.spares).pop();
+        let sessions = Sessions::new(pool.config().session_idle, spare);
         Client { shared: Shared::new(pool, sessions, self.shared.queue.clone()), ..self.clone() }
     }
 
     /// Takes the session from a client of [`Client::with_own_session`], unless there are enough spare ones.
     pub(crate) fn keep_session_of(&self, own: &Client) {
-        let mut spares = self.shared.spares();
+        let mut spares = locked(&self.shared.spares);
         if spares.len() < SPARES_MAX {
             spares.extend(own.shared.sessions.take());
         }
@@ -149,8 +145,7 @@ impl Client {
     /// A client for another runtime, which takes over the session and talks to this cluster only.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Client {
         let pool = Arc::new(self.shared.pool.reconnected(cluster));
-        let sessions =
-            Sessions::starting_with(pool.config().session_idle, self.shared.sessions.take());
+        let sessions = Sessions::new(pool.config().session_idle, self.shared.sessions.take());
         Client { shared: Shared::new(pool, sessions, Arc::default()), ..self.clone() }
     }
 
@@ -182,7 +177,7 @@ impl Client {
     pub async fn close(&self) -> Result<(), Error> {
         // Other tasks may go on dropping locks. One that is not freed here is free when its ttl has passed.
         let _ = tokio::time::timeout(self.call_timeout, self.shared.closing.closed()).await;
-        let mut sessions = std::mem::take(&mut *self.shared.spares());
+        let mut sessions = std::mem::take(&mut *locked(&self.shared.spares));
         sessions.extend(self.shared.sessions.take());
         let closed = sessions.into_iter().map(|session| self.close_session(session));
         futures::future::join_all(closed).await.into_iter().collect()

@@ -5,7 +5,7 @@
 //! broke is forgotten, and the next call makes a new one.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -13,13 +13,14 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use holdfast_proto::tls::Untrusted;
 use tokio::time::Instant;
+use tonic::Status;
 
-use super::answer::deepest_cause;
+use super::answer::{Answer, deepest_cause, spoils_connection};
 use super::channel::{Bearer, Channel};
 use super::cluster_id::ClusterId;
 use super::credential::Credential;
 use super::pipeline::Pipeline;
-use crate::ground::{CALL_TIMEOUT_MAX, ClientConfig};
+use crate::ground::{CALL_TIMEOUT_MAX, ClientConfig, locked};
 
 /// How long an endpoint is passed over after its first failure; doubles with each further one.
 const AVOID_FIRST: Duration = Duration::from_secs(1);
@@ -57,6 +58,7 @@ pub(crate) struct Endpoint {
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
     slot: Slot,
     generation: u64,
@@ -76,7 +78,9 @@ struct State {
     own_cluster: Option<ClusterId>,
 }
 
+#[derive(Default)]
 enum Slot {
+    #[default]
     Idle,
     Connecting(Connecting),
     Connected(Connection),
@@ -89,25 +93,13 @@ impl Endpoint {
         config: &ClientConfig,
         credential: Option<Credential>,
     ) -> Endpoint {
-        let state = State {
-            slot: Slot::Idle,
-            generation: 0,
-            failures: 0,
-            is_untrusted: false,
-            avoid_until: None,
-            connecting: None,
-            silence: Duration::ZERO,
-            silent_until: None,
-            cluster: None,
-            own_cluster: None,
-        };
         Endpoint {
             target: target(&address, config),
             address,
             is_learned,
             credential,
             connect_timeout: config.connect_timeout,
-            state: Mutex::new(state),
+            state: Mutex::default(),
         }
     }
 
@@ -125,9 +117,9 @@ impl Endpoint {
     }
 
     /// The open connection, or the outcome of making one, within the connect time-out.
-    pub(crate) async fn connection(&self) -> Result<Connection, Arc<str>> {
+    pub(crate) async fn connection(&self) -> Result<Connection, Answer> {
         let connecting = {
-            let mut state = self.lock();
+            let mut state = locked(&self.state);
             match &state.slot {
                 Slot::Connected(connection) => return Ok(connection.clone()),
                 Slot::Connecting(connecting) => connecting.clone(),
@@ -145,7 +137,7 @@ impl Endpoint {
         if result.is_ok() {
             self.note_connecting(began..Instant::now());
         }
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         let is_mine =
             matches!(&state.slot, Slot::Connecting(present) if present.ptr_eq(&connecting));
         if is_mine {
@@ -155,7 +147,7 @@ impl Endpoint {
                 Err(_) => Slot::Idle,
             };
         }
-        result.map_err(|error| deepest_cause(&*error).into())
+        result.map_err(|error| Answer::NotSent { message: deepest_cause(&*error) })
     }
 
     fn connect(&self, generation: u64) -> Connecting {
@@ -182,21 +174,29 @@ impl Endpoint {
 
     /// A call has waited so long for the present connection. Only the first report counts.
     pub(crate) fn note_connecting(&self, connecting: Range<Instant>) {
-        self.lock().connecting.get_or_insert(connecting);
+        locked(&self.state).connecting.get_or_insert(connecting);
     }
 
     /// When the present connection was made; `None` while it is being made.
     pub(crate) fn connecting(&self) -> Option<Range<Instant>> {
-        self.lock().connecting.clone()
+        locked(&self.state).connecting.clone()
     }
 
     pub(crate) fn is_untrusted(&self) -> bool {
-        self.lock().is_untrusted
+        locked(&self.state).is_untrusted
+    }
+
+    /// Reads the status that a call on this connection failed with, and forgets the connection if it is spoiled.
+    pub(crate) fn failed(&self, connection: &Connection, status: &Status) -> Answer {
+        if spoils_connection(status) {
+            self.forget(connection);
+        }
+        Answer::from_status(status)
     }
 
     /// Forgets a connection that broke, unless it has been replaced already.
     pub(crate) fn forget(&self, broken: &Connection) {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         let is_present = matches!(&state.slot, Slot::Connected(present)
             if present.generation == broken.generation);
         if is_present {
@@ -206,7 +206,7 @@ impl Endpoint {
 
     /// It answered: use it again without delay.
     pub(crate) fn mark_good(&self) {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         state.failures = 0;
         state.avoid_until = None;
         state.silence = Duration::ZERO;
@@ -214,7 +214,7 @@ impl Endpoint {
 
     /// A call has waited here in vain. Marks it as bad once such waits add up to `limit`; overlaps count once.
     pub(crate) fn note_silence(&self, waited: Range<Instant>, limit: Duration) {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         let counted = state.silent_until.replace(waited.end).unwrap_or(waited.start);
         state.silence += waited.end.saturating_duration_since(counted.max(waited.start));
         if state.silence >= limit {
@@ -228,7 +228,7 @@ impl Endpoint {
     /// which it is avoided anyway count once, as they come from calls that had begun before.
     pub(crate) fn mark_bad(&self) {
         let now = Instant::now();
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         if state.avoid_until.is_some_and(|until| now < until) {
             return;
         }
@@ -240,7 +240,7 @@ impl Endpoint {
     /// A node of this cluster has answered, which is the client's own or not; returns whether it is another
     /// one than before.
     pub(crate) fn note_cluster(&self, cluster: &ClusterId, is_own: bool) -> bool {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         let is_other = state.cluster.as_ref() != Some(cluster);
         if is_other {
             state.cluster = Some(cluster.clone());
@@ -253,21 +253,16 @@ impl Endpoint {
 
     /// The cluster that answered here last.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        self.lock().cluster.clone()
+        locked(&self.state).cluster.clone()
     }
 
     /// The last cluster that answered here while it was the client's.
     pub(crate) fn own_cluster(&self) -> Option<ClusterId> {
-        self.lock().own_cluster.clone()
+        locked(&self.state).own_cluster.clone()
     }
 
     pub(crate) fn is_avoided(&self) -> bool {
-        self.lock().avoid_until.is_some_and(|until| Instant::now() < until)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code under this lock panics half-way through a change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state).avoid_until.is_some_and(|until| Instant::now() < until)
     }
 }
 

@@ -8,13 +8,13 @@
 //! - Only the second copy can be early.
 //! - An endpoint is marked as bad only after `attempt_timeout` of silence.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::endpoint::Endpoint;
-use crate::ground::ATTEMPT_TIMEOUT;
+use crate::ground::{ATTEMPT_TIMEOUT, locked};
 
 /// Most copies of one call in flight together: enough to get around two nodes that hang.
 const ATTEMPTS_MAX: usize = 4;
@@ -51,7 +51,7 @@ struct Peaks {
 impl Latencies {
     /// The longest recent latency of this class, or else of the other one.
     fn peak(&self, class: Class) -> Option<Duration> {
-        let peaks = self.lock();
+        let peaks = locked(&self.peaks);
         match class {
             Class::Read => peaks.read.or(peaks.write),
             Class::Write => peaks.write.or(peaks.read),
@@ -59,7 +59,7 @@ impl Latencies {
     }
 
     fn note(&self, class: Class, took: Duration, term: u64) {
-        let mut peaks = self.lock();
+        let mut peaks = locked(&self.peaks);
         // The first answer of a term may have waited for the election.
         if peaks.term.replace(term).is_some_and(|before| term > before) {
             return;
@@ -70,11 +70,6 @@ impl Latencies {
         };
         let before = peak.unwrap_or_default();
         *peak = Some(took.min(ATTEMPT_TIMEOUT).max(before - before / DECAY));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Peaks> {
-        // No code under this lock panics.
-        self.peaks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -120,7 +115,7 @@ impl<'a> Hedge<'a> {
     /// A copy is no longer in flight. `term` is that of its answer or refusal, if it got one.
     pub(crate) fn land(&mut self, endpoint: &Arc<Endpoint>, term: Option<u64>, now: Instant) {
         let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
-        let position = found.expect("only a copy that was sent lands");
+        let position = found.expect("only an attempt that was sent lands");
         let (_, sent) = self.in_flight.remove(position);
         // A copy that overtakes an older one may have waited for an election.
         if let (0, Some(class), Some(term)) = (position, self.class, term) {

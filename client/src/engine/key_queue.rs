@@ -9,10 +9,12 @@
 //! waited for long goes on without its places.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+
+use crate::ground::locked;
 
 /// Longest wait for places: some round trips of those in front. A transaction that runs another one inside it
 /// would wait for itself.
@@ -89,7 +91,7 @@ impl KeyQueue {
         namespace: &Arc<str>,
         key: &Key,
     ) -> Option<Turn> {
-        let place = self.lock().get(&(namespace.clone(), key.clone())).cloned();
+        let place = locked(&self.places).get(&(namespace.clone(), key.clone())).cloned();
         if place.is_none_or(|place| place.try_read().is_ok()) {
             return None;
         }
@@ -99,16 +101,12 @@ impl KeyQueue {
 
     /// A place, if nobody stands in the way.
     fn take_now(&self, name: &Name, touch: Touch) -> Result<Guard, Arc<RwLock<()>>> {
-        let place = self.lock().entry(name.clone()).or_default().clone();
+        let place = locked(&self.places).entry(name.clone()).or_default().clone();
         let held = match touch {
             Touch::Reads => place.clone().try_read_owned().map(|_guard| Guard::Shared { _guard }),
             Touch::Writes => place.clone().try_write_owned().map(|_guard| Guard::Alone { _guard }),
         };
         held.map_err(|_| place)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Name, Arc<RwLock<()>>>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -126,7 +124,7 @@ impl Turn {
 impl Drop for Turn {
     fn drop(&mut self) {
         let names: Vec<Name> = self.held.drain(..).map(|(name, ..)| name).collect();
-        let mut places = self.queue.lock();
+        let mut places = locked(&self.queue.places);
         for name in names {
             // Whoever else stands or waits there has it too.
             if places.get(&name).is_some_and(|place| Arc::strong_count(place) == 1) {
@@ -169,7 +167,7 @@ mod tests {
         let other = queue.take(&Arc::from("other"), &footprint(&[(1, Touch::Writes)])).await;
         assert!(!other.expect("free").has_waited);
         drop(writer);
-        assert!(queue.lock().is_empty(), "places that nobody needs are forgotten");
+        assert!(locked(&queue.places).is_empty(), "places that nobody needs are forgotten");
     }
 
     #[tokio::test]
@@ -187,7 +185,7 @@ mod tests {
         let turn = joining.await.expect("its turn");
         assert!(turn.covers(&footprint(&[(1, Touch::Writes)])));
         drop(turn);
-        assert!(queue.lock().is_empty());
+        assert!(locked(&queue.places).is_empty());
     }
 
     #[tokio::test]
@@ -196,6 +194,6 @@ mod tests {
         let first = take(&queue, &[(1, Touch::Writes)]).await;
         assert!(take(&queue, &[(0, Touch::Writes), (1, Touch::Reads)]).await.is_none());
         drop(first);
-        assert!(queue.lock().is_empty());
+        assert!(locked(&queue.places).is_empty());
     }
 }

@@ -63,9 +63,9 @@ impl<R: Part> Parts<R> {
         };
         let (reason, message) = match Answer::from_status(&status) {
             Answer::Refused(refusal) => return Err(refusal.into_error()),
-            Answer::Elsewhere { reason, message, .. } => (Some(reason), message),
-            Answer::Unknown { reason, message, .. } => (reason, message),
-            Answer::NotSent { message } => (None, message),
+            answer @ (Answer::Elsewhere { .. }
+            | Answer::Unknown { .. }
+            | Answer::NotSent { .. }) => answer.describe(),
         };
         let endpoint = format!("node {}", self.header.node_id);
         let attempts = vec![Attempt { endpoint, reason, message }];

@@ -16,7 +16,7 @@
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use tonic::{Code, Status};
 
 use super::channel::{Channel, stub};
 use super::cluster_id::{ClusterId, meant_for};
+use crate::ground::{locked, millis};
 
 /// How many calls may be on one stream, as many as a node works on; more go by themselves.
 const CALLS_MAX: usize = 256;
@@ -133,7 +134,7 @@ impl OpenStream {
         unanswered.next_id += 1;
         let id = unanswered.next_id;
         unanswered.calls.insert(id, answer);
-        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
+        let timeout_ms = millis(timeout).max(1);
         let call = proto::PipedCall { id, method, timeout_ms, message };
         // The receiver goes with the stream, whose end answers all that is owed.
         let _ = self.queue.send(call);
@@ -213,9 +214,4 @@ fn deliver(answers: Vec<proto::PipedAnswer>, unanswered: &Mutex<Unanswered>) {
         // Whoever has given its call up does not listen.
         let _ = call.send(Some(result));
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code under these locks panics half-way through a change.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

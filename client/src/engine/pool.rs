@@ -5,7 +5,7 @@
 //! - Answers from any cluster but the client's (`cluster_id`) are discarded, because sessions, ids and
 //!   revisions are valid in one cluster only.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
@@ -18,7 +18,8 @@ use super::cluster_id::tracker::{Heard, Tracker, other_cluster};
 use super::credential::Credential;
 use super::endpoint::Endpoint;
 use super::hedge::Latencies;
-use crate::ground::{ClientConfig, Error, Header};
+use super::retry::Attempts;
+use crate::ground::{ClientConfig, Error, Header, locked};
 
 /// Most endpoints that are remembered. A cluster has a handful of nodes; more means that nodes come
 /// and go, and the learned ones that no longer answer are replaced.
@@ -33,7 +34,7 @@ pub(crate) struct Pool {
     latencies: Latencies,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Known {
     credential: Option<Credential>,
     endpoints: Vec<Arc<Endpoint>>,
@@ -47,14 +48,7 @@ struct Known {
 
 impl Pool {
     pub(crate) fn new(config: Arc<ClientConfig>, credential: Option<Credential>) -> Pool {
-        let mut known = Known {
-            credential,
-            endpoints: Vec::new(),
-            leader: None,
-            leader_term: 0,
-            last_good: None,
-            tracker: Tracker::default(),
-        };
+        let mut known = Known { credential, ..Known::default() };
         for address in &config.endpoints {
             known.add(address, false, &config);
         }
@@ -69,7 +63,7 @@ impl Pool {
     /// The same endpoints without their connections, for calls to this cluster.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Pool {
         let pool = Pool::new(self.config.clone(), self.credential());
-        let mut known = pool.lock();
+        let mut known = locked(&pool.known);
         known.tracker = Tracker::at(cluster);
         for endpoint in self.in_order() {
             let address = known.add(endpoint.address(), true, &self.config);
@@ -88,13 +82,13 @@ impl Pool {
     }
 
     pub(crate) fn credential(&self) -> Option<Credential> {
-        self.lock().credential.clone()
+        locked(&self.known).credential.clone()
     }
 
     /// All endpoints, the one to ask first in front: the leader, then who last carried out a call, then the
     /// others as configured; those that failed lately behind all others.
     pub(crate) fn in_order(&self) -> Vec<Arc<Endpoint>> {
-        let known = self.lock();
+        let known = locked(&self.known);
         let mut endpoints = known.endpoints.clone();
         let is = |name: &Option<Arc<str>>, endpoint: &Endpoint| {
             name.as_ref().is_some_and(|name| name == endpoint.address())
@@ -106,17 +100,18 @@ impl Pool {
     }
 
     /// What is wrong with each endpoint, if there is no way to use any of them.
-    pub(crate) fn faults(&self) -> Option<Vec<(Arc<str>, String)>> {
-        let known = self.lock();
-        let fault = |endpoint: &Arc<Endpoint>| {
-            endpoint.fault().map(|fault| (endpoint.address().clone(), fault.to_owned()))
-        };
-        known.endpoints.iter().map(fault).collect()
+    pub(crate) fn faults(&self) -> Option<Attempts> {
+        let mut faults = Attempts::default();
+        for endpoint in &locked(&self.known).endpoints {
+            faults.note(endpoint.address(), None, endpoint.fault()?.to_owned());
+        }
+        Some(faults)
     }
 
     /// The endpoint of this address, known or not.
     pub(crate) fn at(&self, address: &str) -> Arc<Endpoint> {
-        let present = self.lock().endpoints.iter().find(|e| &**e.address() == address).cloned();
+        let present =
+            locked(&self.known).endpoints.iter().find(|e| &**e.address() == address).cloned();
         present.unwrap_or_else(|| {
             Arc::new(Endpoint::new(address.into(), true, &self.config, self.credential()))
         })
@@ -124,23 +119,27 @@ impl Pool {
 
     /// Addresses of all endpoints, as configured and learned.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.lock().endpoints.iter().map(|endpoint| endpoint.address().to_string()).collect()
+        locked(&self.known)
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.address().to_string())
+            .collect()
     }
 
     /// The configured endpoints.
     pub(crate) fn configured(&self) -> Vec<Arc<Endpoint>> {
-        let known = self.lock();
+        let known = locked(&self.known);
         known.endpoints.iter().filter(|endpoint| !endpoint.is_learned()).cloned().collect()
     }
 
     /// The cluster that the client talks to; none until a node has answered.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        self.lock().tracker.present().cloned()
+        locked(&self.known).tracker.present().cloned()
     }
 
     /// The same, and an address at which it has answered.
     pub(crate) fn cluster_and_address(&self) -> Option<(ClusterId, Arc<str>)> {
-        let known = self.lock();
+        let known = locked(&self.known);
         let cluster = known.tracker.present()?;
         let is_there = |endpoint: &&Arc<Endpoint>| endpoint.cluster().as_ref() == Some(cluster);
         let endpoint = known.endpoints.iter().find(is_there)?;
@@ -149,7 +148,7 @@ impl Pool {
 
     /// The next answer decides anew which cluster is the client's.
     pub(crate) fn forget_cluster(&self) {
-        self.lock().tracker.forget();
+        locked(&self.known).tracker.forget();
     }
 
     /// Whether it is certain that the configured endpoints belong to one cluster.
@@ -172,7 +171,7 @@ impl Pool {
     /// The error of a call for this cluster alone, if the client does not talk to it (any more).
     pub(crate) fn other_cluster(&self, cluster: Option<&ClusterId>) -> Option<Error> {
         let meant = cluster?;
-        let known = self.lock();
+        let known = locked(&self.known);
         let present = known.tracker.present().filter(|present| *present != meant)?;
         Some(other_cluster(meant, present))
     }
@@ -182,7 +181,7 @@ impl Pool {
     /// # Errors
     /// Refused as `OTHER_CLUSTER` if the numbers are of a cluster that was replaced.
     pub(crate) fn cluster_of(&self, request: &impl Numbered) -> Result<Option<ClusterId>, Error> {
-        self.lock().tracker.of(request)
+        locked(&self.known).tracker.of(request)
     }
 
     /// The cluster that a watch is to go to, which has watched this one before, if any.
@@ -195,12 +194,12 @@ impl Pool {
         watched: Option<&ClusterId>,
         request: &proto::WatchRequest,
     ) -> Result<Option<ClusterId>, Error> {
-        self.lock().tracker.of_watch(watched, request)
+        locked(&self.known).tracker.of_watch(watched, request)
     }
 
     /// Remembers the numbers in an answer, where that is needed to tell them from those of another cluster.
     pub(crate) fn learn(&self, header: &Header, answer: &impl Numbered) {
-        self.lock().tracker.learn(header, answer);
+        locked(&self.known).tracker.learn(header, answer);
     }
 
     /// Takes in what a node said of a call that it did not carry out; returns what that is worth.
@@ -219,7 +218,7 @@ impl Pool {
         header: &Header,
         has_answered: bool,
     ) -> Result<(), String> {
-        let mut known = self.lock();
+        let mut known = locked(&self.known);
         if !header.cluster_id.is_empty() {
             known.hear(from, &header.cluster_id)?;
         }
@@ -233,11 +232,6 @@ impl Pool {
             known.leader_term = header.term;
         }
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        // No code under this lock panics half-way through a change.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

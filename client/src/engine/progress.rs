@@ -2,7 +2,7 @@
 //!
 //! `call` lists the invariants.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -12,6 +12,7 @@ use super::answer::{Answer, Reach, Refusal, SILENCE};
 use super::cluster_id::ClusterId;
 use super::endpoint::Endpoint;
 use super::pool::Pool;
+use super::retry::Attempts;
 use super::rpc::Headed;
 use crate::ground::{Attempt, Cause, Error, Header};
 
@@ -69,7 +70,7 @@ pub(super) struct Progress<'a, R> {
     is_final: bool,
     /// The last refusal, and whether the refused copy was marked as resent.
     refused: Option<(Refusal, bool)>,
-    attempts: BTreeMap<Arc<str>, Attempt>,
+    pub(super) attempts: Attempts,
     header: Option<Box<Header>>,
 }
 
@@ -94,7 +95,7 @@ impl<'a, R: Headed> Progress<'a, R> {
             answered: None,
             is_final: false,
             refused: None,
-            attempts: BTreeMap::new(),
+            attempts: Attempts::default(),
             header: None,
         }
     }
@@ -105,13 +106,16 @@ impl<'a, R: Headed> Progress<'a, R> {
     }
 
     pub(super) fn has_reached_a_node(&self) -> bool {
-        self.answered.is_some() || self.attempts.values().any(|attempt| attempt.reason.is_some())
+        self.answered.is_some()
+            || self.attempts.by_address.values().any(|attempt| attempt.reason.is_some())
     }
 
     /// Whether every endpoint has shown that the credential is not for it, so that waiting cannot help.
     pub(super) fn trusts_nobody(&self) -> bool {
-        let is_untrusted = |address: &Arc<str>| self.pool.at(address).is_untrusted();
-        self.undecided() == 0 && !self.attempts.is_empty() && self.attempts.keys().all(is_untrusted)
+        let is_untrusted = |address: &String| self.pool.at(address).is_untrusted();
+        self.undecided() == 0
+            && !self.attempts.by_address.is_empty()
+            && self.attempts.by_address.keys().all(is_untrusted)
     }
 
     /// Whether it is a write or a change of which no copy was lost.
@@ -174,31 +178,24 @@ impl<'a, R: Headed> Progress<'a, R> {
         was_resent: bool,
         answer: Answer,
     ) {
-        let (reason, message, header) = match answer {
-            Answer::NotSent { message } => {
+        let (reason, message) = answer.describe();
+        self.header = answer.header().cloned().map(Box::new).or(self.header.take());
+        match answer {
+            Answer::NotSent { .. } => {
                 self.definite += u32::from(was_sent);
                 endpoint.mark_bad();
-                (None, message, None)
             }
-            Answer::Elsewhere { reason, message, header } => {
-                self.definite += 1;
-                (Some(reason), message, header)
-            }
-            Answer::Unknown { reason, message, header } => {
+            Answer::Elsewhere { .. } => self.definite += 1,
+            Answer::Unknown { .. } => {
                 self.lost += 1;
                 endpoint.mark_bad();
-                (reason, message, header)
             }
             Answer::Refused(refusal) => {
                 self.definite += 1;
                 endpoint.mark_good();
-                let noted = (Some(refusal.reason.clone()), refusal.message.clone());
-                let header = refusal.header.clone();
                 self.refused = Some((refusal, was_resent));
-                (noted.0, noted.1, header)
             }
-        };
-        self.header = header.or(self.header.take());
+        }
         self.note(endpoint.address(), reason, message);
     }
 
@@ -237,13 +234,6 @@ impl<'a, R: Headed> Progress<'a, R> {
         if is_hopeless && !is_in_flight { Some(self.unknown()) } else { None }
     }
 
-    /// Says of the endpoints that none of them can be used at all.
-    pub(super) fn note_faults(&mut self, faults: Vec<(Arc<str>, String)>) {
-        for (address, message) in faults {
-            self.note(&address, None, message);
-        }
-    }
-
     /// Says of the endpoints with a copy in the air that they have not answered it.
     pub(super) fn note_silent(&mut self, in_flight: &BTreeSet<Arc<str>>) {
         for address in in_flight {
@@ -252,9 +242,9 @@ impl<'a, R: Headed> Progress<'a, R> {
     }
 
     /// Says what became of the last copy at an endpoint. Silence does not hide what became of one before.
-    fn note(&mut self, address: &Arc<str>, mut reason: Option<String>, mut message: String) {
+    fn note(&mut self, address: &str, mut reason: Option<String>, mut message: String) {
         if message == SILENCE
-            && let Some(before) = self.attempts.remove(address)
+            && let Some(before) = self.attempts.by_address.remove(address)
         {
             reason = before.reason;
             message = match before.message.starts_with(SILENCE) {
@@ -262,22 +252,17 @@ impl<'a, R: Headed> Progress<'a, R> {
                 false => format!("{SILENCE}; before that: {}", before.message),
             };
         }
-        let attempt = Attempt { endpoint: address.to_string(), reason, message };
-        self.attempts.insert(address.clone(), attempt);
+        self.attempts.note(address, reason, message);
     }
 
     /// The result of a call whose deadline has passed.
     pub(super) fn give_up(&mut self) -> Error {
         if self.trusts_nobody()
-            && let Some(Attempt { endpoint, message, .. }) = self.attempts.values().next()
+            && let Some(Attempt { endpoint, message, .. }) =
+                self.attempts.by_address.values().next()
         {
-            return Error::Refused {
-                reason: "UNTRUSTED".to_owned(),
-                code: tonic::Code::Unauthenticated,
-                message: format!("the credential is not for {endpoint}: {message}"),
-                fields: BTreeMap::new(),
-                header: None,
-            };
+            let message = format!("the credential is not for {endpoint}: {message}");
+            return Error::refused("UNTRUSTED", tonic::Code::Unauthenticated, message, &[]);
         }
         if self.kind == Kind::Read {
             let cause = self.cause("got no answer");
@@ -298,9 +283,9 @@ impl<'a, R: Headed> Progress<'a, R> {
     fn cause(&mut self, what: &str) -> Cause {
         let seconds = self.started.elapsed().as_secs_f64();
         let mut summary = format!("{} {what} within {seconds:.1} s", self.name);
-        if self.attempts.is_empty() {
+        if self.attempts.by_address.is_empty() {
             summary.push_str("; there are no endpoints to try");
         }
-        Cause { summary, attempts: std::mem::take(&mut self.attempts).into_values().collect() }
+        std::mem::take(&mut self.attempts).into_cause(summary)
     }
 }

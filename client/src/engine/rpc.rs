@@ -1,6 +1,5 @@
 //! The calls of the wire API as types, so that one engine can send any of them.
 
-use std::future::Future;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;

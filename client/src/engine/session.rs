@@ -19,7 +19,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
@@ -29,7 +29,7 @@ use super::call;
 use super::cluster_id::ClusterId;
 use super::pool::Pool;
 use super::progress::Kind;
-use crate::ground::{BootTime, Cause, Deadline, Error};
+use crate::ground::{BootTime, Cause, Deadline, Error, locked, millis};
 
 /// Most writes of one session that are undecided at a time; the cluster refuses more.
 pub(crate) const UNDECIDED_MAX: u64 = 256;
@@ -47,12 +47,8 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    pub(crate) fn new(idle: Duration) -> Sessions {
-        Sessions::starting_with(idle, None)
-    }
-
-    /// Continues a session that nobody else uses, for as long as it is usable.
-    pub(crate) fn starting_with(idle: Duration, session: Option<Arc<Session>>) -> Sessions {
+    /// Continues `session` while it is usable. No other client may use it.
+    pub(crate) fn new(idle: Duration, session: Option<Arc<Session>>) -> Sessions {
         Sessions { idle, current: Mutex::new(session), opening: tokio::sync::Mutex::new(()) }
     }
 
@@ -71,26 +67,26 @@ impl Sessions {
             return Ok(session);
         }
         let session = Arc::new(open(pool, self.idle, deadline).await?);
-        *self.lock() = Some(session.clone());
+        *locked(&self.current) = Some(session.clone());
         Ok(session)
     }
 
     /// Takes the session away, to end it.
     pub(crate) fn take(&self) -> Option<Arc<Session>> {
-        self.lock().take()
+        locked(&self.current).take()
     }
 
     /// Takes the session away if it is this one, and leaves it to lapse.
     pub(crate) fn leave(&self, session: &Arc<Session>) {
-        let mut current = self.lock();
+        let mut current = locked(&self.current);
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
             *current = None;
         }
     }
 
     fn usable(&self, pool: &Arc<Pool>, now: BootTime) -> Option<Arc<Session>> {
-        let session = self.lock().clone()?;
-        let age = now.since(session.used());
+        let session = locked(&self.current).clone()?;
+        let age = now.since(*locked(&session.used));
         let is_gone = session.is_gone.load(Ordering::Acquire);
         if age >= session.age_max()
             || is_gone
@@ -103,10 +99,6 @@ impl Sessions {
             tokio::spawn(session.clone().keep(pool.clone()));
         }
         Some(session)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<Session>>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -122,6 +114,7 @@ pub(crate) struct Session {
     /// The cluster has said that it does not know the session (any more).
     is_gone: AtomicBool,
     permits: Arc<Semaphore>,
+    // A std lock: held for an insert or a removal, never across an await.
     window: Mutex<Window>,
     /// Told whenever `first_incomplete` rises.
     moved: Notify,
@@ -199,7 +192,7 @@ impl Session {
     /// A new number, and if its write is to go through the log, the first incomplete one that it
     /// tells the cluster at least.
     fn next_seq(&self) -> Option<(u64, Option<u64>)> {
-        let mut window = self.window();
+        let mut window = locked(&self.window);
         let number = window.next;
         if number - window.first_incomplete() >= UNDECIDED_MAX {
             return None;
@@ -212,7 +205,7 @@ impl Session {
 
     fn finish(&self, seq: &Seq) {
         let has_moved = {
-            let mut window = self.window();
+            let mut window = locked(&self.window);
             let before = window.first_incomplete();
             window.open.remove(&seq.number);
             if !seq.is_decided {
@@ -234,7 +227,7 @@ impl Session {
         let deadline = Deadline::after(self.idle / 8);
         let result = call::run(&pool, Kind::Read, self.cluster.clone(), deadline, &request).await;
         match result {
-            Ok(_) => *self.used.lock().unwrap_or_else(PoisonError::into_inner) = began,
+            Ok(_) => *locked(&self.used) = began,
             Err(error) if error.is_session_gone() || error.is_of_other_cluster() => {
                 self.mark_gone();
             }
@@ -249,15 +242,6 @@ impl Session {
     /// No further write begins in this session.
     pub(crate) fn mark_gone(&self) {
         self.is_gone.store(true, Ordering::Release);
-    }
-
-    fn used(&self) -> BootTime {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn window(&self) -> MutexGuard<'_, Window> {
-        // A std lock: held for an insert or a removal, never across an await.
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -279,7 +263,7 @@ impl Seq {
         proto::WriteContext {
             session_id: self.session.id,
             seq: self.number,
-            first_incomplete: self.session.window().first_incomplete(),
+            first_incomplete: locked(&self.session.window).first_incomplete(),
             resent: resent || self.told.is_some(),
         }
     }
@@ -303,7 +287,7 @@ impl Drop for Seq {
 /// Opens a session. Repeating that does no harm: a session too many lapses by itself.
 async fn open(pool: &Pool, idle: Duration, deadline: Deadline) -> Result<Session, Error> {
     let began = BootTime::now();
-    let idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
+    let idle_ms = millis(idle);
     let request = proto::OpenSessionRequest { idle_ms };
     let opened = call::run(pool, Kind::Read, None, deadline, &request).await;
     // The write that needs the session was not sent.
@@ -405,10 +389,10 @@ mod tests {
     #[tokio::test]
     async fn old_session_is_not_used_for_a_new_write() {
         let pool = Arc::new(Pool::new(Arc::new(ClientConfig::new(Vec::<String>::new())), None));
-        let sessions = Sessions::new(600 * SECOND);
+        let sessions = Sessions::new(600 * SECOND, None);
         let began = BootTime::now();
         let session = Arc::new(Session::new(7, None, 600 * SECOND, began));
-        *sessions.lock() = Some(session.clone());
+        *locked(&sessions.current) = Some(session.clone());
         assert_eq!(session.call_timeout_max(), 300 * SECOND);
         let is_usable = |age| sessions.usable(&pool, began + age).is_some();
         assert!(is_usable(SECOND));

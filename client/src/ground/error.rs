@@ -132,6 +132,18 @@ impl Error {
         }
     }
 
+    /// A refusal that the client makes itself, without a node.
+    pub(crate) fn refused(
+        reason: &str,
+        code: Code,
+        message: String,
+        fields: &[(&str, &str)],
+    ) -> Error {
+        let fields =
+            fields.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect();
+        Error::Refused { reason: reason.to_owned(), code, message, fields, header: None }
+    }
+
     /// The error of a write that failed with `self` in a call that had to come before it.
     pub(crate) fn before_sending(self) -> Error {
         if let Error::Unavailable { cause, header } = self {
@@ -179,14 +191,8 @@ impl Error {
     /// that cannot commit (true) from an unreachable one (false).
     #[must_use]
     pub fn has_answer(&self) -> bool {
-        match self {
-            Error::NotApplied { cause, .. }
-            | Error::OutcomeUnknown { cause, .. }
-            | Error::Unavailable { cause, .. } => {
-                cause.attempts.iter().any(|attempt| attempt.reason.is_some())
-            }
-            Error::Refused { .. } | Error::SessionExpired { .. } | Error::LeaseLost { .. } => true,
-        }
+        let is_answered = |attempt: &Attempt| attempt.reason.is_some();
+        self.cause().is_none_or(|cause| cause.attempts.iter().any(is_answered))
     }
 }
 

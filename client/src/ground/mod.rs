@@ -5,6 +5,8 @@ mod config;
 mod deadline;
 mod error;
 mod grouped;
+mod locked;
+mod millis;
 
 pub use boottime::BootTime;
 pub use config::ClientConfig;
@@ -13,3 +15,5 @@ pub(crate) use deadline::Deadline;
 pub(crate) use error::is_lost_session;
 pub use error::{Applied, Attempt, Cause, Error, Header};
 pub(crate) use grouped::grouped;
+pub(crate) use locked::locked;
+pub(crate) use millis::millis;

@@ -21,7 +21,6 @@
 //! - A node that stops says so, and shrinks nothing: then the count ends as well.
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ use tonic::Streaming;
 
 use super::expiry::counted;
 use super::renewal::{Held, Span, pause};
-use crate::engine::{Answer, Endpoint, meant_for, spoils_connection, stub};
+use crate::engine::{Answer, Endpoint, meant_for, stub};
 use crate::ground::BootTime;
 
 /// So many messages are sent in each grace, one and a half of which may be lost to a hiccup before
@@ -139,11 +138,8 @@ impl Attachment {
             endpoint.mark_bad();
             return Ended::Broken;
         };
-        if spoils_connection(&status) {
-            endpoint.forget(&connection);
-        }
         tracing::debug!(lease = self.held.lease.id, %status, "no longer attached");
-        let answer = Answer::from_status(&status);
+        let answer = endpoint.failed(&connection, &status);
         let is_foreign =
             matches!(&answer, Answer::Elsewhere { reason, .. } if reason == "OTHER_CLUSTER");
         match self.held.client.pool().hear(endpoint, answer) {

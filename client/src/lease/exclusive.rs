@@ -12,7 +12,6 @@
 //!   that is for the cluster to decide, not for a clock.
 //! - A caller that goes away gives up its place, unless it dies: then its time runs out.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use super::expiry::{Expiry, Loss, counted};
 use super::renewal::{RENEWAL_MIN, pause};
 use crate::api::{Change, Created, Event, State, Watch, WatchFilter, WatchOptions};
 use crate::engine::Client;
-use crate::ground::{BootTime, Deadline, Error};
+use crate::ground::{BootTime, Deadline, Error, millis};
 
 /// Shortest wait that the cluster takes.
 const WAIT_MIN: Duration = Duration::from_millis(10);
@@ -172,10 +171,7 @@ impl Tenure {
     async fn give_up(&mut self) {
         self.right.expiry.end(Loss::Closed);
         let Right { key, token, ttl, .. } = &*self.right;
-        let key = Key { client: key.client.with_timeout(*ttl), ..key.clone() };
-        if let Err(error) = key.abandon(*token).await {
-            tracing::debug!(token, %error, "cannot release the right to create; it will expire");
-        }
+        key.with_timeout(*ttl).abandon(*token).await;
         self.place.leave();
     }
 }
@@ -207,11 +203,7 @@ impl Drop for Place {
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let (key, token) = (self.key.clone(), self.token);
-            runtime.spawn(async move {
-                if let Err(error) = key.abandon(token).await {
-                    tracing::debug!(token, %error, "cannot release the right to create; it will expire");
-                }
-            });
+            runtime.spawn(async move { key.abandon(token).await });
         }
     }
 }
@@ -324,8 +316,7 @@ impl Caller {
         if self.options.wait.is_zero() {
             return self.key.clone();
         }
-        let timeout = self.key.client.call_timeout().min(self.deadline.remaining());
-        Key { client: self.key.client.with_timeout(timeout), ..self.key.clone() }
+        self.key.with_timeout(self.key.client.call_timeout().min(self.deadline.remaining()))
     }
 
     fn place(&self, token: u64) -> Place {
@@ -407,6 +398,10 @@ impl Caller {
 }
 
 impl Key {
+    fn with_timeout(&self, timeout: Duration) -> Key {
+        Key { client: self.client.with_timeout(timeout), ..self.clone() }
+    }
+
     /// Renews the right, or asks how a caller stands that waits.
     async fn keep(&self, token: u64) -> Result<Status, Error> {
         use proto::keep_creating_response::Outcome;
@@ -430,7 +425,7 @@ impl Key {
         }
     }
 
-    async fn abandon(&self, token: u64) -> Result<bool, Error> {
+    async fn abandon(&self, token: u64) {
         let request = proto::AbandonCreatingRequest {
             context: None,
             namespace: self.client.namespace().to_owned(),
@@ -438,7 +433,9 @@ impl Key {
             name: self.name.clone(),
             token,
         };
-        Ok(self.client.write(request).await?.abandoned)
+        if let Err(error) = self.client.write(request).await {
+            tracing::debug!(token, %error, "cannot release the right to create; it will expire");
+        }
     }
 }
 
@@ -466,7 +463,7 @@ async fn renew(right: Arc<Right>, mut began: BootTime) {
         }
         began = BootTime::now();
         let left = right.expiry.until().since(began).saturating_sub(RENEWAL_MIN);
-        let key = Key { client: right.key.client.with_timeout(left), ..right.key.clone() };
+        let key = right.key.with_timeout(left);
         let status = tokio::select! {
             status = key.keep(right.token) => status,
             _ = right.expiry.lost() => return,
@@ -499,8 +496,4 @@ async fn renew(right: Arc<Right>, mut began: BootTime) {
             }
         };
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -8,12 +8,12 @@
 //!
 //! Invariant: the clock is compared before anything else is done, and a loss is never taken back.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::ground::BootTime;
+use crate::ground::{BootTime, locked};
 
 /// Longest sleep between two looks at the clock.
 const TICK: Duration = Duration::from_millis(100);
@@ -74,63 +74,45 @@ impl Expiry {
     }
 
     fn loss_at(&self, now: BootTime) -> Option<Loss> {
-        self.settle(&mut self.lock(), now)
+        self.settle(&mut locked(&self.status), now)
     }
 
     /// Moves the end, unless the lease is lost by `now`; returns whether it did.
     pub(super) fn extend(&self, now: BootTime, until: BootTime) -> bool {
-        let mut status = self.lock();
-        let is_live = self.settle(&mut status, now).is_none();
-        if is_live {
-            status.until = status.until.max(until);
-        }
-        is_live
+        self.if_live(now, |status| status.until = status.until.max(until))
     }
 
     /// Moves the end up, unless it is sooner anyway or the lease is lost by `now`; returns whether it lives.
     pub(super) fn shorten(&self, now: BootTime, until: BootTime) -> bool {
-        let mut status = self.lock();
-        let is_live = self.settle(&mut status, now).is_none();
-        if is_live {
-            status.until = status.until.min(until);
-        }
-        is_live
+        self.if_live(now, |status| status.until = status.until.min(until))
     }
 
     /// From here on a node can shrink the lease, and has not before this count began.
     pub(super) fn attach(&self, until: BootTime) {
-        self.lock().graced.get_or_insert(until);
+        locked(&self.status).graced.get_or_insert(until);
     }
 
     /// Moves the end of the connection's count, unless the lease is lost by `now`.
     pub(super) fn prove(&self, now: BootTime, until: BootTime) {
-        let mut status = self.lock();
-        if self.settle(&mut status, now).is_none() {
-            status.graced = status.graced.map(|graced| graced.max(until));
-        }
+        self.if_live(now, |status| status.graced = status.graced.map(|graced| graced.max(until)));
     }
 
     /// No node can shrink the lease as it is now, unless it is lost by `now`.
     pub(super) fn detach(&self, now: BootTime) {
-        let mut status = self.lock();
-        if self.settle(&mut status, now).is_none() {
-            status.graced = None;
-        }
+        self.if_live(now, |status| status.graced = None);
     }
 
     pub(super) fn end(&self, loss: Loss) {
         let now = BootTime::now();
-        let mut status = self.lock();
-        if self.settle(&mut status, now).is_none() {
-            status.loss = Some(loss);
-            (status.until, status.graced) = (status.until.min(now), None);
+        self.if_live(now, |status| {
+            *status = Status { until: status.until.min(now), graced: None, loss: Some(loss) };
             self.loss.send_replace(Some(loss));
-        }
+        });
     }
 
     /// When the lease is lost if nothing is heard any more, or when it was lost.
     pub(super) fn until(&self) -> BootTime {
-        self.lock().end()
+        locked(&self.status).end()
     }
 
     /// Waits until the lease is lost.
@@ -165,6 +147,16 @@ impl Expiry {
         }
     }
 
+    /// Changes the status unless the lease is lost by `now`; returns whether it did.
+    fn if_live(&self, now: BootTime, change: impl FnOnce(&mut Status)) -> bool {
+        let mut status = locked(&self.status);
+        let is_live = self.settle(&mut status, now).is_none();
+        if is_live {
+            change(&mut status);
+        }
+        is_live
+    }
+
     /// The one place where the clock is compared with the end.
     fn settle(&self, status: &mut Status, now: BootTime) -> Option<Loss> {
         if status.loss.is_none() && now >= status.end() {
@@ -172,11 +164,6 @@ impl Expiry {
             self.loss.send_replace(Some(Loss::Expired));
         }
         status.loss
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Status> {
-        // No code under this lock panics half-way through a change.
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -103,16 +103,11 @@ impl LockRequest {
         if self.slots == Slots::Count(1) || (self.capacity.is_none() && self.share.is_none()) {
             return Ok(());
         }
-        Err(Error::Refused {
-            reason: "BAD_REQUEST".to_owned(),
-            code: Code::InvalidArgument,
-            message: format!(
-                "lock {} has slots, so it cannot be shared, exclusive or weighted; use a capacity instead",
-                self.name
-            ),
-            fields: BTreeMap::new(),
-            header: None,
-        })
+        let message = format!(
+            "lock {} has slots, so it cannot be shared, exclusive or weighted; use a capacity instead",
+            self.name
+        );
+        Err(Error::refused("BAD_REQUEST", Code::InvalidArgument, message, &[]))
     }
 
     fn requester(&self) -> proto::Requester {

@@ -4,7 +4,6 @@
 //! revision of the answer shows it. If the event does not tell all about the grant, asking again does. Whatever
 //! the cluster is short of meanwhile, asking again keeps the place.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use holdfast_proto::v1 as proto;

@@ -2,7 +2,6 @@
 //!
 //! `holder` lists the invariants.
 
-use std::future::Future;
 use std::sync::{Once, OnceLock};
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
 //! What can be stored.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::id::Id;
+use crate::ground::locked;
 
 /// Why an object could not be encoded.
 pub type EncodeError = Box<dyn std::error::Error + Send + Sync>;
@@ -83,7 +84,7 @@ impl Identity {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Id>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

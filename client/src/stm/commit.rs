@@ -143,21 +143,11 @@ fn check(reason: &str, what: &str, unit: &str, actual: usize, allowed: usize) ->
     if actual <= allowed {
         return Ok(());
     }
-    Err(Error::Refused {
-        reason: reason.to_owned(),
-        code: Code::InvalidArgument,
-        message: format!(
-            "{what} has {} {unit}; the limit is {}",
-            grouped(actual),
-            grouped(allowed)
-        ),
-        fields: BTreeMap::from([
-            ("field".to_owned(), unit.to_owned()),
-            ("actual".to_owned(), actual.to_string()),
-            ("allowed".to_owned(), allowed.to_string()),
-        ]),
-        header: None,
-    })
+    let message =
+        format!("{what} has {} {unit}; the limit is {}", grouped(actual), grouped(allowed));
+    let fields =
+        [("field", unit), ("actual", &actual.to_string()), ("allowed", &allowed.to_string())];
+    Err(Error::refused(reason, Code::InvalidArgument, message, &fields))
 }
 
 /// A prepared commit. It is applied at most once, so it can be sent again to settle an unknown outcome.

@@ -57,7 +57,6 @@ mod transact;
 mod transaction;
 mod value;
 
-use std::future::Future;
 use std::time::Duration;
 
 use crate::api::LockFence;
@@ -91,15 +90,11 @@ impl Client {
     /// Software transactional memory: variables with versions.
     #[must_use]
     pub fn stm(&self) -> Store {
-        Store::new(self.clone())
+        Store { client: self.clone(), budget: BUDGET, writes: Writes::All, fence: None }
     }
 }
 
 impl Store {
-    pub(crate) fn new(client: Client) -> Store {
-        Store { client, budget: BUDGET, writes: Writes::All, fence: None }
-    }
-
     /// Returns the same store with another retry budget, 250 ms by default. A commit that was definitely
     /// not applied fails with [`CommitError::BusyRetry`] after this time, and [`Store::usevar`] if no node can
     /// be reached. A commit that may have been

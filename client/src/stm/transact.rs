@@ -9,7 +9,6 @@
 //!   (`engine::key_queue`). This only makes them faster.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::time::Duration;
 
 use super::Store;

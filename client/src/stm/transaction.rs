@@ -7,7 +7,7 @@
 //! one that is then given up.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,7 +16,7 @@ use super::commit::{self, Plan, Writes};
 use super::key::Key;
 use super::value::{CodecError, Content, Variable};
 use crate::engine::{Client, Footprint, Touch, Turn};
-use crate::ground::Error;
+use crate::ground::{Error, locked};
 
 /// The isolation levels of a transaction, as in etcd's software transactional memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -240,7 +240,7 @@ impl Transaction {
     }
 
     pub(super) fn run(&self) -> MutexGuard<'_, Run> {
-        self.run.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.run)
     }
 }
 

@@ -8,10 +8,9 @@ use std::time::Duration;
 use holdfast_proto::v1 as proto;
 
 use self::usage::LockUse;
-use self::watch::LockWatch;
 use super::masters::Lease;
 use crate::engine::{Client, Numbered, Sort, numbered};
-use crate::ground::Error;
+use crate::ground::{Error, millis};
 
 /// How long a lock outlives its holder if the holder does not say.
 const TTL: Duration = Duration::from_secs(10);
@@ -135,18 +134,6 @@ impl Locks {
         }
     }
 
-    /// Watches one lock, or all of them, from a revision on; `None` means from now on.
-    ///
-    /// # Errors
-    /// As [`Client::watch`].
-    pub async fn watch(
-        &self,
-        name: Option<&str>,
-        from_revision: Option<u64>,
-    ) -> Result<LockWatch, Error> {
-        LockWatch::open(self.client.clone(), name, from_revision).await
-    }
-
     /// Frees the slot that is held under this token; returns whether there was one. The holder keeps its
     /// lease, and learns of the loss only when a write under the token is refused.
     ///
@@ -159,14 +146,8 @@ impl Locks {
     }
 
     pub(crate) async fn open_lease(&self, ttl: Duration, grace: Duration) -> Result<Lease, Error> {
-        let [ttl_ms, grace_ms] =
-            [ttl, grace].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-        let request = proto::OpenLockLeaseRequest {
-            context: None,
-            namespace: self.namespace(),
-            ttl_ms,
-            grace_ms,
-        };
+        let (namespace, ttl_ms, grace_ms) = (self.namespace(), millis(ttl), millis(grace));
+        let request = proto::OpenLockLeaseRequest { context: None, namespace, ttl_ms, grace_ms };
         let id = self.client.write(request).await?.lease_id;
         Ok(Lease { id, master: 0, ttl: Duration::from_millis(ttl_ms) })
     }

@@ -4,8 +4,8 @@ use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
 
+use super::Locks;
 use crate::api::watch::Watch;
-use crate::engine::Client;
 use crate::ground::Error;
 
 /// A stream of the changes of locks, with the guarantees of a [`Watch`]. Dropping it ends the watch.
@@ -26,17 +26,23 @@ pub struct LockChange {
     pub holder: Option<(u64, u64)>,
 }
 
-impl LockWatch {
-    pub(crate) async fn open(
-        client: Client,
+impl Locks {
+    /// Watches one lock, or all of them, from a revision on; `None` means from now on.
+    ///
+    /// # Errors
+    /// As [`Client::watch`](crate::Client::watch).
+    pub async fn watch(
+        &self,
         name: Option<&str>,
         from_revision: Option<u64>,
     ) -> Result<LockWatch, Error> {
         let name = name.unwrap_or_default().to_owned();
         let what = What::Locks(proto::LockFilter { name, lease_id: 0 });
-        Watch::open_for(client, what, from_revision).await.map(LockWatch)
+        Watch::open_for(self.client.clone(), what, from_revision).await.map(LockWatch)
     }
+}
 
+impl LockWatch {
     /// See [`Watch::revision`].
     #[must_use]
     pub fn revision(&self) -> u64 {

@@ -10,7 +10,6 @@ mod edit;
 pub(super) mod listing;
 pub(super) mod transfer;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
@@ -416,20 +415,10 @@ fn check_size(bytes: &[u8]) -> Result<(), Error> {
     if actual <= VALUE_BYTES_MAX {
         return Ok(());
     }
-    Err(Error::Refused {
-        reason: "VALUE_TOO_LARGE".to_owned(),
-        code: Code::InvalidArgument,
-        message: format!(
-            "value is {} bytes; the limit is {}",
-            grouped(actual),
-            grouped(VALUE_BYTES_MAX)
-        ),
-        fields: BTreeMap::from([
-            ("actual".to_owned(), actual.to_string()),
-            ("allowed".to_owned(), VALUE_BYTES_MAX.to_string()),
-        ]),
-        header: None,
-    })
+    let message =
+        format!("value is {} bytes; the limit is {}", grouped(actual), grouped(VALUE_BYTES_MAX));
+    let fields = [("actual", &*actual.to_string()), ("allowed", &VALUE_BYTES_MAX.to_string())];
+    Err(Error::refused("VALUE_TOO_LARGE", Code::InvalidArgument, message, &fields))
 }
 
 numbered! {

@@ -13,7 +13,7 @@
 
 pub(super) mod events;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,18 +23,14 @@ use tonic::Streaming;
 
 use self::events::{Change, WatchFilter, change, filter};
 use crate::engine::{
-    Answer, Client, ClusterId, Endpoint, Pool, Refusal, meant_for, spoils_connection, stub,
+    Answer, Attempts, Client, ClusterId, Endpoint, Pool, SILENCE, backoff, meant_for, stub,
 };
-use crate::ground::{Attempt, CALL_TIMEOUT_MAX, Cause, Error, Header};
+use crate::ground::{CALL_TIMEOUT_MAX, Error, Header};
 
 /// How often an idle stream says how far it has come.
 const PROGRESS: Duration = Duration::from_secs(1);
 /// Silence after which a stream counts as broken.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// Pause after all endpoints have failed; doubles from round to round.
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// Longest pause between rounds.
-const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// Options of a watch. [`WatchOptions::default`] watches all changes in the namespace from now on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -183,14 +179,14 @@ impl Watch {
         let pool = self.client.pool();
         let started = Instant::now();
         let deadline = started + self.client.call_timeout().min(CALL_TIMEOUT_MAX);
-        let mut attempts = BTreeMap::new();
-        let mut pause = PAUSE_FIRST;
+        let unavailable = |attempts: Attempts| {
+            let seconds = started.elapsed().as_secs_f64();
+            attempts.unavailable(format!("watch.watch got no answer within {seconds:.1} s"))
+        };
         if let Some(faults) = pool.faults() {
-            for (endpoint, message) in faults {
-                note(&mut attempts, &endpoint, None, message);
-            }
-            return Err(unavailable(started, attempts));
+            return Err(unavailable(faults));
         }
+        let (mut attempts, mut round) = (Attempts::default(), 0);
         loop {
             let request = self.request();
             let cluster = pool.cluster_of_watch(self.cluster.as_ref(), &request)?;
@@ -200,53 +196,41 @@ impl Watch {
             for endpoint in self.in_order(&pool) {
                 let request = meant_for(cluster.as_ref(), request.clone());
                 let opening = self.open_at(&pool, &endpoint, request);
-                match tokio::time::timeout_at(deadline, opening).await {
+                let answer = match tokio::time::timeout_at(deadline, opening).await {
                     Err(_) => {
-                        note(&mut attempts, endpoint.address(), None, "no answer".to_owned());
-                        return Err(unavailable(started, attempts));
+                        attempts.note(endpoint.address(), None, SILENCE.to_owned());
+                        return Err(unavailable(attempts));
                     }
                     Ok(Ok(responses)) => {
                         endpoint.mark_good();
                         self.stream = Some(Stream { endpoint, responses });
                         return pool.check_one_cluster(started.elapsed()).await;
                     }
-                    Ok(Err(Answer::Refused(refusal))) => {
-                        let is_about_node = matches!(
-                            refusal.reason.as_str(),
-                            "COMPACTED" | "TOO_MANY_WATCHES" | "UNIMPLEMENTED"
-                        );
-                        if !is_about_node {
-                            return Err(refusal.into_error());
+                    Ok(Err(answer)) => answer,
+                };
+                attempts.take_in(&endpoint, &answer);
+                match answer {
+                    Answer::Refused(refusal) => match refusal.reason.as_str() {
+                        "COMPACTED" | "TOO_MANY_WATCHES" | "UNIMPLEMENTED" => {
+                            refused = Some(refusal)
                         }
-                        let reason = Some(refusal.reason.clone());
-                        note(&mut attempts, endpoint.address(), reason, refusal.message.clone());
-                        refused = Some(refusal);
-                    }
-                    Ok(Err(Answer::Elsewhere { reason, message, .. })) => {
-                        others_may_answer = true;
-                        note(&mut attempts, endpoint.address(), Some(reason), message);
-                    }
-                    Ok(Err(Answer::Unknown { reason, message, .. })) => {
-                        endpoint.mark_bad();
-                        note(&mut attempts, endpoint.address(), reason, message);
-                    }
-                    Ok(Err(Answer::NotSent { message })) => {
-                        endpoint.mark_bad();
-                        note(&mut attempts, endpoint.address(), None, message);
-                    }
+                        _ => return Err(refusal.into_error()),
+                    },
+                    Answer::Elsewhere { .. } => others_may_answer = true,
+                    Answer::Unknown { .. } | Answer::NotSent { .. } => {}
                 }
             }
             if let Some(refusal) = refused
                 && !others_may_answer
             {
-                return Err(Refusal::into_error(refusal));
+                return Err(refusal.into_error());
             }
-            let pausing = pause.mul_f64(rand::random_range(0.5..1.0));
-            if Instant::now() + pausing >= deadline {
-                return Err(unavailable(started, attempts));
+            let pause = backoff(round);
+            if Instant::now() + pause >= deadline {
+                return Err(unavailable(attempts));
             }
-            tokio::time::sleep(pausing).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(pause).await;
+            round += 1;
         }
     }
 
@@ -278,10 +262,7 @@ impl Watch {
         endpoint: &Endpoint,
         request: tonic::Request<proto::WatchRequest>,
     ) -> Result<Streaming<proto::WatchResponse>, Answer> {
-        let connection = endpoint
-            .connection()
-            .await
-            .map_err(|message| Answer::NotSent { message: message.to_string() })?;
+        let connection = endpoint.connection().await?;
         let opened = async {
             let mut client = stub!(watch_client::WatchClient, connection.channel.clone());
             let mut responses = client.watch(request).await?.into_inner();
@@ -290,19 +271,11 @@ impl Watch {
         };
         let silent = Err(tonic::Status::deadline_exceeded("no answer"));
         let opened = tokio::time::timeout(SILENCE_MAX, opened).await.unwrap_or(silent);
-        let (responses, first) = opened.map_err(|status| {
-            if spoils_connection(&status) {
-                endpoint.forget(&connection);
-            }
-            pool.hear(endpoint, Answer::from_status(&status))
-        })?;
+        let (responses, first) =
+            opened.map_err(|status| pool.hear(endpoint, endpoint.failed(&connection, &status)))?;
         let first = first.unwrap_or_default();
         let header = first.header.as_ref().map(Header::from).unwrap_or_default();
-        pool.observe(endpoint, &header, false).map_err(|message| Answer::Unknown {
-            reason: None,
-            message,
-            header: None,
-        })?;
+        pool.observe(endpoint, &header, false).map_err(Answer::unknown)?;
         pool.learn(&header, &first);
         if self.cluster.is_none() && !header.cluster_id.is_empty() {
             self.cluster = Some(ClusterId::from(header.cluster_id));
@@ -313,21 +286,4 @@ impl Watch {
         self.through = self.through.max(self.cursor.unwrap_or(0));
         Ok(responses)
     }
-}
-
-fn note(
-    attempts: &mut BTreeMap<Arc<str>, Attempt>,
-    address: &Arc<str>,
-    reason: Option<String>,
-    message: String,
-) {
-    let attempt = Attempt { endpoint: address.to_string(), reason, message };
-    attempts.insert(address.clone(), attempt);
-}
-
-fn unavailable(started: Instant, attempts: BTreeMap<Arc<str>, Attempt>) -> Error {
-    let seconds = started.elapsed().as_secs_f64();
-    let summary = format!("watch.watch got no answer within {seconds:.1} s");
-    let cause = Cause { summary, attempts: attempts.into_values().collect() };
-    Error::Unavailable { cause, header: None }
 }

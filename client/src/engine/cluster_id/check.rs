@@ -7,7 +7,6 @@
 //! Endpoints that do not answer about as soon as the first one did hold nobody up: they are not looked at.
 //! A slow first answer may have waited for an election, so its node is asked again to measure the distance.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,7 +18,6 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::ClusterId;
 use crate::engine::endpoint::Endpoint;
 use crate::engine::pool::Pool;
 use crate::engine::rpc;
@@ -123,19 +121,17 @@ async fn ask_for_cluster(
     (!cluster.is_empty()).then_some((endpoint, cluster))
 }
 
-fn two_clusters(one: (&str, &ClusterId), other: (&str, &str)) -> Error {
+fn two_clusters(one: (&str, &str), other: (&str, &str)) -> Error {
     let message = format!(
         "the endpoints belong to two clusters: {} to cluster {}, and {} to cluster {}; use endpoints of one \
          cluster only",
         one.0, one.1, other.0, other.1
     );
-    let fields = [("endpoint", one.0), ("cluster", one.1), ("other_endpoint", other.0)];
-    let fields = fields.into_iter().chain([("other_cluster", other.1)]);
-    Error::Refused {
-        reason: "TWO_CLUSTERS".to_owned(),
-        code: Code::FailedPrecondition,
-        message,
-        fields: BTreeMap::from_iter(fields.map(|(name, text)| (name.to_owned(), text.to_owned()))),
-        header: None,
-    }
+    let fields = [
+        ("endpoint", one.0),
+        ("cluster", one.1),
+        ("other_endpoint", other.0),
+        ("other_cluster", other.1),
+    ];
+    Error::refused("TWO_CLUSTERS", Code::FailedPrecondition, message, &fields)
 }

@@ -11,7 +11,6 @@
 //!   share an address, say behind a load balancer.
 //! - A call that belongs to one cluster is never carried out in another one.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_proto::{succeeds, v1 as proto};
@@ -165,33 +164,20 @@ fn is_replaced(old: &ClusterId, new: &ClusterId, endpoints: &[Arc<Endpoint>]) ->
 /// The error of a watch of cluster `watched`, when the client talks to cluster `present`. Whoever watches has
 /// to do what is to be done after any gap, and so gets the same reason.
 fn watched_other(watched: &str, present: &str) -> Error {
-    Error::Refused {
-        reason: "COMPACTED".to_owned(),
-        code: Code::OutOfRange,
-        message: format!(
-            "the watched cluster {watched} has been replaced by cluster {present}; read the state and \
-             watch from its revision"
-        ),
-        fields: fields(watched, present),
-        header: None,
-    }
+    let message = format!(
+        "the watched cluster {watched} has been replaced by cluster {present}; read the state and \
+         watch from its revision"
+    );
+    let fields = [("meant", watched), ("present", present)];
+    Error::refused("COMPACTED", Code::OutOfRange, message, &fields)
 }
 
 /// The error of a call that belongs to cluster `meant`, when the client talks to cluster `present`.
 pub(crate) fn other_cluster(meant: &str, present: &str) -> Error {
-    Error::Refused {
-        reason: "OTHER_CLUSTER".to_owned(),
-        code: Code::FailedPrecondition,
-        message: format!(
-            "call is for cluster {meant}, which has been replaced by cluster {present}; look up ids \
-             again by name"
-        ),
-        fields: fields(meant, present),
-        header: None,
-    }
-}
-
-fn fields(meant: &str, present: &str) -> BTreeMap<String, String> {
+    let message = format!(
+        "call is for cluster {meant}, which has been replaced by cluster {present}; look up ids \
+         again by name"
+    );
     let fields = [("meant", meant), ("present", present)];
-    fields.map(|(name, cluster)| (name.to_owned(), cluster.to_owned())).into()
+    Error::refused("OTHER_CLUSTER", Code::FailedPrecondition, message, &fields)
 }

@@ -12,7 +12,7 @@ use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
 
 use super::ClusterStore;
-use super::load::is_worth_another;
+use super::load::{damaged, is_worth_another};
 use crate::engine::Parts;
 use crate::ground::{Deadline, Error as CallError};
 use crate::persistence::error::Error;
@@ -224,6 +224,5 @@ fn id_of(record: proto::ObjectRecord) -> Result<Id, Error> {
 }
 
 fn checked(id: u64) -> Result<Id, Error> {
-    let damaged = |reason| Error::Damaged { what: "the response of a node".to_owned(), reason };
     Id::new(id).map_err(|bad| damaged(bad.to_string()))
 }

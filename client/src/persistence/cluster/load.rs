@@ -214,7 +214,7 @@ impl Assembly {
     }
 }
 
-fn damaged(reason: String) -> Error {
+pub(super) fn damaged(reason: String) -> Error {
     Error::Damaged { what: "the response of a node".to_owned(), reason }
 }
 

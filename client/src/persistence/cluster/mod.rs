@@ -19,7 +19,7 @@ mod save;
 mod upload;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -36,7 +36,7 @@ use super::store::{Filter, Listed, Store};
 use super::tree::Tree;
 use super::uri::Uri;
 use crate::engine::{Client, ClusterId, Credential, Numbered, Sort, Write, numbered};
-use crate::ground::ClientConfig;
+use crate::ground::{ClientConfig, locked};
 
 /// How long a store waits for its cluster unless it is told otherwise: longer than an election, a restart or
 /// a short failure of a network, so that those who save jobs need not notice.
@@ -122,7 +122,7 @@ impl ClusterStore {
         config.call_timeout = client.call_timeout();
         let store = ClusterStore::with_credential(config, client.pool().credential());
         let session = Session { client: client.clone(), blocks: Mutex::default() };
-        *store.local().lock() = Some(Arc::new(session));
+        *locked(&store.local().session) = Some(Arc::new(session));
         store
     }
 
@@ -158,7 +158,7 @@ impl ClusterStore {
     }
 
     fn session(&self) -> Arc<Session> {
-        let mut session = self.local().lock();
+        let mut session = locked(&self.local().session);
         let made = || {
             let client =
                 Client::connect_with(self.inner.config.clone(), self.inner.credential.clone())
@@ -216,7 +216,7 @@ impl Session {
 
     /// The ids of this cluster that are left.
     fn blocks(&self, cluster: Option<ClusterId>) -> MutexGuard<'_, IdBlocks> {
-        let mut blocks = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = locked(&self.blocks);
         blocks.enter(cluster);
         blocks
     }
@@ -225,12 +225,6 @@ impl Session {
     fn is_foreign(&self, id: Id) -> bool {
         let named = proto::ObjectRecord { id: id.get(), ..Default::default() };
         self.client.pool().cluster_of(&named).is_err()
-    }
-}
-
-impl Local {
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<Session>>> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -279,7 +273,7 @@ impl Store for ClusterStore {
 
     fn pre_fork(&self) {
         // The ids that are left are forgone; connections end with the last call that uses them.
-        *self.local().lock() = None;
+        *locked(&self.local().session) = None;
     }
 }
 

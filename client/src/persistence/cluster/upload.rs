@@ -15,7 +15,6 @@
 //! - It is given up when no piece has been answered for as long as a call may take.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
@@ -25,20 +24,14 @@ use tonic::{Status, Streaming};
 
 use super::pieces::{Piece, Queue, WINDOW_PIECES, body_bytes, plan};
 use super::{Progress, Session};
-use crate::engine::{
-    Answer, ClusterId, Connection, Endpoint, Refusal, SILENCE, meant_for, spoils_connection, stub,
-};
-use crate::ground::{Attempt, Cause, Deadline, Error, Header};
+use crate::engine::{Answer, Attempts, ClusterId, Endpoint, SILENCE, backoff, meant_for, stub};
+use crate::ground::{Deadline, Error, Header};
 use crate::persistence::id::Id;
 use crate::persistence::record::Record;
 
 /// Silence after which another node is tried: longer than an election, and than a slow disk takes for what
 /// is on its way.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Pause after all endpoints have failed; doubles from round to round.
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// Longest pause between rounds.
-const PAUSE_MAX: Duration = Duration::from_millis(400);
 /// How long the end of an upload that failed may take; it lapses by itself anyway.
 const ABANDON_WITHIN: Duration = Duration::from_secs(1);
 
@@ -132,81 +125,62 @@ impl Upload<'_> {
         let wait = self.session.client.call_timeout();
         let mut queue = Queue::new(pieces, before);
         let mut deadline = Deadline::after(wait);
-        let mut pause = PAUSE_FIRST;
-        let mut attempts = Attempts::default();
+        let unavailable = |attempts: Attempts| {
+            let seconds = wait.as_secs_f64();
+            attempts.unavailable(format!(
+                "objects.upload made no progress on any node within {seconds:.1} s"
+            ))
+        };
         if let Some(faults) = pool.faults() {
-            faults.into_iter().for_each(|(address, fault)| attempts.note(&address, None, fault));
-            return Err(attempts.unavailable(wait));
+            return Err(unavailable(faults));
         }
+        let (mut attempts, mut round) = (Attempts::default(), 0);
         while !queue.is_done() {
             if let Some(error) = pool.other_cluster(self.cluster.as_ref()) {
                 return Err(error);
             }
             for endpoint in pool.in_order() {
                 let answered = queue.answered();
-                let broken = tokio::select! {
-                    broken = self.stream(&endpoint, &mut queue) => broken,
-                    () = deadline.reached() => Broken::Answer(Answer::Unknown {
-                        reason: None,
-                        message: SILENCE.to_owned(),
-                        header: None,
-                    }),
+                let streamed = tokio::select! {
+                    streamed = self.stream(&endpoint, &mut queue) => streamed,
+                    () = deadline.reached() => Err(Answer::unknown(SILENCE.to_owned())),
                 };
                 if queue.answered() > answered {
                     deadline = Deadline::after(wait);
-                    pause = PAUSE_FIRST;
+                    round = 0;
                 }
-                match broken {
-                    Broken::Done => return Ok(()),
-                    Broken::Answer(Answer::Refused(refusal)) => {
-                        return Err(Refusal::into_error(refusal));
-                    }
-                    Broken::Answer(answer) => {
-                        attempts.take_in(&endpoint, pool.hear(&endpoint, answer));
-                    }
+                match streamed {
+                    Ok(()) => return Ok(()),
+                    Err(Answer::Refused(refusal)) => return Err(refusal.into_error()),
+                    Err(answer) => attempts.take_in(&endpoint, &pool.hear(&endpoint, answer)),
                 }
                 if deadline.has_passed() {
-                    return Err(attempts.unavailable(wait));
+                    return Err(unavailable(attempts));
                 }
             }
-            let pausing = pause.mul_f64(rand::random_range(0.5..1.0));
-            tokio::time::sleep(pausing.min(deadline.remaining())).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff(round).min(deadline.remaining())).await;
+            round += 1;
         }
         Ok(())
     }
 
     /// Sends what is not answered to one node, until all is answered or the stream breaks.
-    async fn stream(&mut self, endpoint: &Arc<Endpoint>, queue: &mut Queue<'_>) -> Broken {
-        let connection = match endpoint.connection().await {
-            Ok(connection) => connection,
-            Err(message) => {
-                return Broken::Answer(Answer::NotSent { message: message.to_string() });
-            }
-        };
+    async fn stream(&mut self, endpoint: &Endpoint, queue: &mut Queue<'_>) -> Result<(), Answer> {
+        let connection = endpoint.connection().await?;
+        let failed = |status: Status| endpoint.failed(&connection, &status);
         queue.begin_again();
         let (send, requests) = mpsc::channel(WINDOW_PIECES);
         // The node may answer only once it has got something.
         self.fill(queue, &send);
         let mut client = stub!(objects_client::ObjectsClient, connection.channel.clone());
         let requests = meant_for(self.cluster.as_ref(), ReceiverStream::new(requests));
-        let opening = client.upload(requests);
-        let mut responses = match timely(opening).await {
-            Ok(opened) => opened.into_inner(),
-            Err(status) => return broken(endpoint, &connection, &status),
-        };
+        let mut responses = timely(client.upload(requests)).await.map_err(failed)?.into_inner();
         while !queue.is_done() {
-            match timely(next(&mut responses)).await {
-                Ok(response) => {
-                    if let Err(answer) = self.take_in(endpoint, queue, &response) {
-                        return Broken::Answer(answer);
-                    }
-                }
-                Err(status) => return broken(endpoint, &connection, &status),
-            }
+            let response = timely(next(&mut responses)).await.map_err(failed)?;
+            self.take_in(endpoint, queue, &response)?;
             self.fill(queue, &send);
         }
-        Broken::Done
+        Ok(())
     }
 
     /// Sends as much as may be on its way.
@@ -230,11 +204,10 @@ impl Upload<'_> {
         response: &proto::UploadResponse,
     ) -> Result<(), Answer> {
         let header = response.header.as_ref().map(Header::from).unwrap_or_default();
-        let unknown = |message| Answer::Unknown { reason: None, message, header: None };
-        self.session.client.pool().observe(endpoint, &header, true).map_err(unknown)?;
+        self.session.client.pool().observe(endpoint, &header, true).map_err(Answer::unknown)?;
         endpoint.mark_good();
         let arrived = queue.answer(response.number).ok_or_else(|| {
-            unknown(format!("it answered message {} out of order", response.number))
+            Answer::unknown(format!("it answered message {} out of order", response.number))
         })?;
         self.progress.arrived(body_bytes(arrived, self.records));
         Ok(())
@@ -279,20 +252,6 @@ impl Upload<'_> {
     }
 }
 
-/// What becomes of a stream.
-enum Broken {
-    /// Everything was answered.
-    Done,
-    Answer(Answer),
-}
-
-fn broken(endpoint: &Endpoint, connection: &Connection, status: &Status) -> Broken {
-    if spoils_connection(status) {
-        endpoint.forget(connection);
-    }
-    Broken::Answer(Answer::from_status(status))
-}
-
 /// The next answer; a stream that ends before the last one was cut.
 async fn next(
     responses: &mut Streaming<proto::UploadResponse>,
@@ -304,40 +263,4 @@ async fn next(
 async fn timely<T>(answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let silent = || Err(Status::deadline_exceeded("no answer"));
     tokio::time::timeout(SILENCE_MAX, answer).await.unwrap_or_else(|_| silent())
-}
-
-/// The last thing that happened at each endpoint.
-#[derive(Default)]
-struct Attempts {
-    attempts: BTreeMap<Arc<str>, Attempt>,
-}
-
-impl Attempts {
-    fn take_in(&mut self, endpoint: &Endpoint, answer: Answer) {
-        let (reason, message) = match answer {
-            Answer::Refused(refusal) => (Some(refusal.reason), refusal.message),
-            Answer::Elsewhere { reason, message, .. } => (Some(reason), message),
-            Answer::Unknown { reason, message, .. } => {
-                endpoint.mark_bad();
-                (reason, message)
-            }
-            Answer::NotSent { message } => {
-                endpoint.mark_bad();
-                (None, message)
-            }
-        };
-        self.note(endpoint.address(), reason, message);
-    }
-
-    fn note(&mut self, address: &Arc<str>, reason: Option<String>, message: String) {
-        let attempt = Attempt { endpoint: address.to_string(), reason, message };
-        self.attempts.insert(address.clone(), attempt);
-    }
-
-    fn unavailable(self, wait: Duration) -> Error {
-        let seconds = wait.as_secs_f64();
-        let summary = format!("objects.upload made no progress on any node within {seconds:.1} s");
-        let cause = Cause { summary, attempts: self.attempts.into_values().collect() };
-        Error::Unavailable { cause, header: None }
-    }
 }

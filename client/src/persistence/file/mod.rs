@@ -11,11 +11,12 @@ mod ids;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 
+use self::dir::{Dir, Locked};
 use super::error::Error;
 use super::family::Family;
 use super::id::Id;
@@ -26,7 +27,7 @@ use super::record::{Record, own_metadata};
 use super::store::{Filter, Listed, Store};
 use super::tree::{Growing, Stored, Tree};
 use super::uri::Uri;
-use dir::{Dir, Locked};
+use crate::ground::locked;
 
 /// How many ids are taken from the directory at a time, which costs two syncs.
 const BLOCK: u64 = 64;
@@ -168,13 +169,13 @@ impl Inner {
     fn fresh(&self, count: usize) -> Result<Vec<Id>, Error> {
         let blocks = self.ids.get(Mutex::default);
         // A std lock: held to take what is there.
-        let take = || blocks.lock().unwrap_or_else(PoisonError::into_inner).take(count);
+        let take = || locked(blocks).take(count);
         if let Some(ids) = take() {
             return Ok(ids);
         }
         let wanted = u64::try_from(count).unwrap_or(u64::MAX).max(BLOCK);
         let leased: Range<u64> = ids::lease(&self.dir.write()?, wanted)?;
-        let mut blocks = blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = locked(blocks);
         Ok(blocks.take_of(leased, count))
     }
 

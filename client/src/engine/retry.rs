@@ -1,0 +1,51 @@
+//! What calls, watches and uploads share as they go round the endpoints: the pause between rounds, and a record
+//! of the attempts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::answer::Answer;
+use super::endpoint::Endpoint;
+use crate::ground::{Attempt, Cause, Error};
+
+/// Pause after all endpoints have failed once; doubles from round to round.
+const PAUSE_FIRST: Duration = Duration::from_millis(20);
+/// Longest pause between rounds: about an election, after which a leader can be found.
+const PAUSE_MAX: Duration = Duration::from_millis(400);
+
+/// The pause after a round, counted from 0. It has jitter, so that clients that failed together do not return
+/// together.
+pub(crate) fn backoff(round: u32) -> Duration {
+    let longest = (PAUSE_FIRST * (1 << round.min(8))).min(PAUSE_MAX);
+    longest.mul_f64(rand::random_range(0.5..1.0))
+}
+
+/// The last attempt at each endpoint.
+#[derive(Default)]
+pub(crate) struct Attempts {
+    pub(super) by_address: BTreeMap<String, Attempt>,
+}
+
+impl Attempts {
+    /// Notes an answer, and marks its endpoint as bad if the node gave no definite one.
+    pub(crate) fn take_in(&mut self, endpoint: &Endpoint, answer: &Answer) {
+        if matches!(answer, Answer::Unknown { .. } | Answer::NotSent { .. }) {
+            endpoint.mark_bad();
+        }
+        let (reason, message) = answer.describe();
+        self.note(endpoint.address(), reason, message);
+    }
+
+    pub(crate) fn note(&mut self, address: &str, reason: Option<String>, message: String) {
+        let attempt = Attempt { endpoint: address.to_owned(), reason, message };
+        self.by_address.insert(address.to_owned(), attempt);
+    }
+
+    pub(super) fn into_cause(self, summary: String) -> Cause {
+        Cause { summary, attempts: self.by_address.into_values().collect() }
+    }
+
+    pub(crate) fn unavailable(self, summary: String) -> Error {
+        Error::Unavailable { cause: self.into_cause(summary), header: None }
+    }
+}

@@ -1,0 +1,8 @@
+//! Durations on the wire.
+
+use std::time::Duration;
+
+/// Whole milliseconds, at most `u64::MAX`.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
