@@ -3,11 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::fake::{Action, Node, SHORT, Seen, client, client_of, closed_address, in_time};
-use crate::scale::{HANG, bound, is_timed};
 use holdfast_client::Error;
 use holdfast_client::stm::{CommitError, Interrupt, Key, TransactError, Value};
 use tonic::Code;
+
+use crate::fake::{Action, Node, SHORT, Seen, client, client_of, closed_address, in_time};
+use crate::scale::{HANG, bound, is_timed};
 
 const BUDGET: Duration = Duration::from_millis(500);
 
@@ -22,28 +23,15 @@ async fn changed(client: &holdfast_client::Client, number: u32) -> Result<Value,
     Ok(x)
 }
 
-/// Does `action` with the commits of which `which` says so, and grants everything else.
-fn script(
-    node: &Node,
-    which: impl Fn(&Seen) -> bool + Send + 'static,
-    action: impl Fn() -> Action + Send + 'static,
-) {
-    node.script(move |seen| match seen.call {
-        "commit" if which(seen) => action(),
-        _ => Action::Default,
-    });
-}
-
 fn numbers(node: &Node) -> Vec<(u64, u64)> {
-    let seen = node.seen("commit");
-    seen.iter().filter_map(|copy| copy.context).map(|c| (c.session_id, c.seq)).collect()
+    node.seen("commit").iter().map(Seen::number).collect()
 }
 
 // T3: a reply that was lost is asked for again, under the same number.
 #[tokio::test]
 async fn lost_reply_is_asked_for_again() -> Result<(), Error> {
     let node = Node::start(1).await;
-    script(&node, |seen| seen.earlier == 0, || Action::Unsaid(Box::new(Action::Cut)));
+    node.on("commit", [Action::applied_then(Action::Cut), Action::Grant]);
     let client = client(&[&node]);
     let mut x = changed(&client, 7).await?;
     let revision = in_time(x.commit()).await.expect("it was applied");
@@ -72,8 +60,7 @@ async fn reading_a_copy_fails_within_the_budget_if_no_node_can_be_reached() {
 #[tokio::test]
 async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let node = Node::start(1).await;
-    let no_leader = node.no_leader();
-    script(&node, |_| true, move || Action::fail(no_leader.clone()));
+    node.on("commit", [node.no_leader()]);
     let client = client(&[&node]);
     // Opening the session would count against the budget.
     client.state().set(1, "key", "value").await?;
@@ -93,7 +80,7 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
         "{told:?}"
     );
     // It is a new commit.
-    script(&node, |_| false, || Action::Default);
+    node.always(Action::Grant);
     in_time(x.commit()).await.expect("there is one again");
     assert_eq!(x.version(), 1);
 
@@ -107,7 +94,7 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
 #[tokio::test]
 async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> {
     let node = Node::start(1).await;
-    script(&node, |_| true, || Action::Unsaid(Box::new(Action::Hang)));
+    node.on("commit", [Action::applied_then(Action::Hang)]);
     let client = client(&[&node]).with_timeout(SHORT);
     let mut x = changed(&client, 7).await?;
     for _ in 0..2 {
@@ -117,7 +104,7 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
     assert!(x.is_changed() && x.version() == 0);
 
     // Others go on meanwhile, in a session of their own.
-    script(&node, |_| false, || Action::Default);
+    node.always(Action::Grant);
     let mut other = client.stm().usevar(&key("other")).await?;
     other.set(&1).expect("JSON");
     in_time(other.commit()).await.expect("nothing is in its way");
@@ -138,12 +125,12 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
 #[tokio::test]
 async fn later_change_is_committed_after_the_uncertain_one() -> Result<(), Error> {
     let node = Node::start(1).await;
-    script(&node, |_| true, || Action::Unsaid(Box::new(Action::Hang)));
+    node.on("commit", [Action::applied_then(Action::Hang)]);
     let client = client(&[&node]).with_timeout(SHORT);
     let mut x = changed(&client, 7).await?;
     in_time(x.commit()).await.expect_err("no answer");
     x.set(&8).expect("JSON");
-    script(&node, |_| false, || Action::Default);
+    node.always(Action::Grant);
     in_time(x.commit()).await.expect("both");
     assert_eq!(x.version(), 2);
     assert_eq!(client.stm().usevar(&key("x")).await?.get::<u32>(), Ok(Some(8)));
@@ -154,7 +141,7 @@ async fn later_change_is_committed_after_the_uncertain_one() -> Result<(), Error
 #[tokio::test]
 async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
     let node = Node::start(1).await;
-    script(&node, |seen| seen.earlier == 0, || Action::Unsaid(Box::new(Action::Hang)));
+    node.on("commit", [Action::applied_then(Action::Hang), Action::Grant]);
     let client = client(&[&node]);
     let mut x = changed(&client, 7).await?;
     tokio::select! {
@@ -169,14 +156,9 @@ async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
 
 // T3: a definite answer to a later copy does not make a lost one busy.
 #[tokio::test]
-async fn commit_is_not_busy_once_a_copy_was_lost() -> Result<(), Error> {
+async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     let node = Node::start(1).await;
-    let no_leader = node.no_leader();
-    node.script(move |seen| match (seen.call, seen.earlier) {
-        ("commit", 0) => Action::Unsaid(Box::new(Action::Cut)),
-        ("commit", _) => Action::fail(no_leader.clone()),
-        _ => Action::Default,
-    });
+    node.on("commit", [Action::applied_then(Action::Cut), node.no_leader()]);
     let client = client(&[&node]).with_timeout(SHORT);
     let mut x = changed(&client, 7).await?;
     let error = in_time(x.commit()).await.expect_err("nobody knows");
@@ -192,13 +174,9 @@ async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error>
         let client = client(&[&node]);
         let mut x = changed(&client, 1).await?;
         in_time(x.commit()).await.expect("nothing is in its way");
-        let expired = node.status(Code::FailedPrecondition, "SESSION_EXPIRED", "no");
-        node.script(move |seen| match (seen.call, seen.earlier) {
-            ("commit", 1) if was_applied => Action::Unsaid(Box::new(Action::Cut)),
-            ("commit", 1) => Action::Cut,
-            ("commit", 2) => Action::fail(expired.clone()),
-            _ => Action::Default,
-        });
+        let expired = node.refusal(Code::FailedPrecondition, "SESSION_EXPIRED");
+        let lost = if was_applied { Action::applied_then(Action::Cut) } else { Action::Cut };
+        node.on("commit", [lost, expired, Action::Grant]);
         x.set(&2).expect("JSON");
         let error = in_time(x.commit()).await.expect_err("the session is gone");
         match was_applied {
@@ -234,7 +212,7 @@ async fn conflict_names_the_variables_and_carries_them() -> Result<(), Error> {
 #[tokio::test]
 async fn uncertain_transaction_can_be_settled() -> Result<(), Error> {
     let node = Node::start(1).await;
-    script(&node, |_| true, || Action::Unsaid(Box::new(Action::Hang)));
+    node.on("commit", [Action::applied_then(Action::Hang)]);
     let store = client(&[&node]).with_timeout(SHORT).stm().with_budget(HANG);
     let done = store.transact(|transaction| async move {
         let counted = transaction.get::<u32>(&key("n")).await?.unwrap_or(0);
@@ -244,7 +222,7 @@ async fn uncertain_transaction_can_be_settled() -> Result<(), Error> {
     let Err(TransactError::Uncertain { mut commit, .. }) = in_time(done).await else {
         panic!("nobody has answered");
     };
-    script(&node, |_| false, || Action::Default);
+    node.always(Action::Grant);
     let revision = in_time(commit.commit()).await.expect("it was applied");
     assert_eq!(in_time(commit.commit()).await.expect("it stays so"), revision);
     assert_eq!(store.usevar(&key("n")).await?.version(), 1);

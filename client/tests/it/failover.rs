@@ -2,10 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::fake::{
-    Action, Node, SHORT, client, client_of, closed_address, hedging_client, in_time,
-};
 use holdfast_client::Error;
+use holdfast_proto::v1;
+
+use crate::fake::{
+    Action, Gate, Node, SHORT, client, client_of, closed_address, hedging_client, in_time,
+};
 
 // G3
 #[tokio::test]
@@ -18,7 +20,7 @@ async fn leader_hint_of_a_response_is_followed() -> Result<(), Error> {
     assert_eq!(client.endpoints(), [follower.address.clone(), leader.address.clone()]);
     client.state().get(1, "second").await?;
     assert_eq!(follower.seen("get_state").len(), 1);
-    assert_eq!(leader.seen("get_state")[0].text, "second");
+    assert_eq!(leader.seen("get_state")[0].request::<v1::GetStateRequest>().name, "second");
     Ok(())
 }
 
@@ -27,8 +29,7 @@ async fn leader_hint_of_a_response_is_followed() -> Result<(), Error> {
 async fn leader_hint_of_an_error_is_followed_within_the_call() -> Result<(), Error> {
     let (follower, leader) = (Node::start(1).await, Node::start(2).await);
     follower.hint(&leader, 3);
-    let refusal = follower.no_leader();
-    follower.script(move |_| Action::fail(refusal.clone()));
+    follower.always(follower.no_leader());
     let client = client(&[&follower]);
     let written = client.state().set(1, "key", "value").await?;
     assert!(written.written);
@@ -55,7 +56,7 @@ async fn hint_of_an_older_term_is_passed_over() -> Result<(), Error> {
 
 // G5: nothing was sent to a node that could not be reached.
 #[tokio::test]
-async fn unreachable_node_costs_no_copy() -> Result<(), Error> {
+async fn unreachable_node_costs_no_attempt() -> Result<(), Error> {
     let node = Node::start(1).await;
     let client = client_of(vec![closed_address(), node.address.clone()]);
     client.state().set(1, "key", "value").await?;
@@ -69,7 +70,7 @@ async fn unreachable_node_costs_no_copy() -> Result<(), Error> {
 #[tokio::test]
 async fn hung_node_costs_an_attempt_and_not_the_deadline() -> Result<(), Error> {
     let (hung, sound) = (Node::start(1).await, Node::start(2).await);
-    hung.script(|seen| if seen.call == "set_state" { Action::Hang } else { Action::Default });
+    hung.on("set_state", [Action::Hang]);
     let client = hedging_client(&[&hung, &sound]);
     in_time(client.state().set(1, "key", "value")).await?;
     let (first, second) = (hung.seen("set_state"), sound.seen("set_state"));
@@ -84,15 +85,11 @@ async fn hung_node_costs_an_attempt_and_not_the_deadline() -> Result<(), Error> 
 
 // G3: a node without a leader holds the call; that is not a failure.
 #[tokio::test]
-async fn held_call_is_answered_by_whoever_comes_first() -> Result<(), Error> {
+async fn held_call_takes_the_first_answer() -> Result<(), Error> {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
-    let gate = crate::fake::Gate::closed();
+    let gate = Gate::default();
     for node in [&one, &two] {
-        let gate = gate.clone();
-        node.script(move |seen| match seen.call {
-            "set_state" => Action::Wait(gate.clone(), Box::new(Action::Default)),
-            _ => Action::Default,
-        });
+        node.on("set_state", [gate.then(Action::Grant)]);
     }
     let client = hedging_client(&[&one, &two]);
     let state = client.state();
@@ -111,15 +108,13 @@ async fn answers_of_another_cluster_are_thrown_away() -> Result<(), Error> {
     let client = client(&[&ours, &theirs]);
     client.state().get(1, "key").await?;
     let client = client.with_timeout(SHORT);
-    theirs.header(|header| header.cluster_id = "another".to_owned());
-    let refusal = ours.no_leader();
-    ours.script(move |_| Action::fail(refusal.clone()));
+    theirs.state().header.cluster_id = "another".to_owned();
+    ours.always(ours.no_leader());
     let error = client.state().get(1, "key").await.expect_err("only the foreign one answers");
     assert!(matches!(&error, Error::Unavailable { .. }), "{error:?}");
     assert!(error.to_string().contains("belongs to cluster another"), "{error}");
     // Neither are its refusals.
-    let refusal = theirs.status(tonic::Code::NotFound, "UNKNOWN_OBJECT", "no");
-    theirs.script(move |_| Action::fail(refusal.clone()));
+    theirs.always(theirs.refusal(tonic::Code::NotFound, "UNKNOWN_OBJECT"));
     let error = client.state().get(1, "key").await.expect_err("only the foreign one answers");
     assert!(matches!(&error, Error::Unavailable { .. }), "{error:?}");
     Ok(())
@@ -172,11 +167,8 @@ async fn status_asks_one_node_only() -> Result<(), Error> {
 #[tokio::test]
 async fn membership_change_lost_and_then_refused_is_unknown() {
     let node = Node::start(1).await;
-    let refusal = node.status(tonic::Code::NotFound, "UNKNOWN_MEMBER", "no");
-    node.script(move |seen| match seen.earlier {
-        0 => Action::Cut,
-        _ => Action::fail(refusal.clone()),
-    });
+    let refusal = node.refusal(tonic::Code::NotFound, "UNKNOWN_MEMBER");
+    node.on("remove_member", [Action::Cut, refusal]);
     let client = client(&[&node]);
     let error = in_time(client.cluster().remove(3)).await.expect_err("refused");
     assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");

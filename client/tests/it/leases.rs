@@ -3,12 +3,15 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use crate::fake::{Action, Gate, Node, client, in_time};
 use holdfast_client::{
     Applied, BootTime, Claimed, Client, Error, Instance, LeaseHolder, Loss, Opened, Origin,
 };
+use holdfast_proto::v1;
+use prost::Message as _;
 use tonic::Code;
 use tracing::span;
+
+use crate::fake::{Action, Gate, Node, Seen, client, in_time};
 
 const TTL: Duration = Duration::from_secs(2);
 
@@ -23,7 +26,7 @@ async fn open(client: &Client, ttl: Duration) -> Result<LeaseHolder, Error> {
 #[tokio::test]
 async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     let node = Node::start(1).await;
-    node.script(|seen| if seen.call == "keep_alive" { Action::Hang } else { Action::Default });
+    node.on("keep_alive", [Action::Hang]);
     let client = client(&[&node]);
     let begun = Instant::now();
     let holder = open(&client, TTL).await?;
@@ -43,12 +46,8 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
 #[tokio::test]
 async fn count_begins_before_the_first_transmission() -> Result<(), Error> {
     let node = Node::start(1).await;
-    let (gate, ttl) = (Gate::closed(), Duration::from_secs(3600));
-    let held = gate.clone();
-    node.script(move |seen| match seen.call {
-        "open_lease" => Action::Wait(held.clone(), Box::new(Action::Default)),
-        _ => Action::Default,
-    });
+    let (gate, ttl) = (Gate::default(), Duration::from_secs(3600));
+    node.on("open_lease", [gate.then(Action::Grant)]);
     let client = client(&[&node]);
     let (holder, sent) = tokio::join!(open(&client, ttl), async {
         node.await_seen("open_lease", 1).await;
@@ -70,7 +69,7 @@ async fn renewals_keep_a_lease_alive() -> Result<(), Error> {
     node.await_seen("keep_alive", 4).await;
     // The fourth renewal is due after four thirds of the ttl.
     assert!(BootTime::now() > first_end && holder.is_live());
-    let seqs: Vec<u64> = node.seen("keep_alive").iter().map(crate::fake::Seen::seq).collect();
+    let seqs: Vec<u64> = node.seen("keep_alive").iter().map(Seen::seq).collect();
     assert_eq!(seqs[..4], [2, 3, 4, 5], "each is a write of its own");
     for renewal in node.seen("keep_alive") {
         assert!(renewal.timeout < TTL, "it may not outlast the lease: {:?}", renewal.timeout);
@@ -82,12 +81,8 @@ async fn renewals_keep_a_lease_alive() -> Result<(), Error> {
 #[tokio::test]
 async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error> {
     let node = Node::start(1).await;
-    let gate = Gate::closed();
-    let held = gate.clone();
-    node.script(move |seen| match seen.call {
-        "keep_alive" => Action::Wait(held.clone(), Box::new(Action::Default)),
-        _ => Action::Default,
-    });
+    let gate = Gate::default();
+    node.on("keep_alive", [gate.then(Action::Grant)]);
     let client = client(&[&node]);
     let holder = open(&client, TTL).await?;
     node.await_seen("keep_alive", 1).await;
@@ -110,11 +105,7 @@ async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error
 #[tokio::test]
 async fn lease_that_the_cluster_has_ended_is_lost_at_once() -> Result<(), Error> {
     let node = Node::start(1).await;
-    let refusal = node.status(Code::FailedPrecondition, "LEASE_LOST", "no");
-    node.script(move |seen| match seen.call {
-        "keep_alive" => Action::fail(refusal.clone()),
-        _ => Action::Default,
-    });
+    node.on("keep_alive", [node.refusal(Code::FailedPrecondition, "LEASE_LOST")]);
     let client = client(&[&node]);
     let holder = open(&client, Duration::from_secs(6)).await?;
     let end = holder.lost_at();
@@ -127,12 +118,8 @@ async fn lease_that_the_cluster_has_ended_is_lost_at_once() -> Result<(), Error>
 #[tokio::test]
 async fn renewal_survives_a_broken_connection_and_an_election() -> Result<(), Error> {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
-    one.script(|seen| if seen.call == "keep_alive" { Action::Cut } else { Action::Default });
-    let no_leader = two.no_leader();
-    two.script(move |seen| match (seen.call, seen.earlier) {
-        ("keep_alive", 0..=2) => Action::fail(no_leader.clone()),
-        _ => Action::Default,
-    });
+    one.on("keep_alive", [Action::Cut]);
+    two.on("keep_alive", [two.no_leader(), two.no_leader(), two.no_leader(), Action::Grant]);
     let client = client(&[&one, &two]);
     let holder = open(&client, Duration::from_secs(6)).await?;
     let end = holder.lost_at();
@@ -153,7 +140,7 @@ async fn claim_that_the_lease_does_not_outlive_is_lost_with_it() -> Result<(), E
     let node = Node::start(1).await;
     node.script(|seen| match seen.call {
         "keep_alive" | "claim" => Action::Hang,
-        _ => Action::Default,
+        _ => Action::Grant,
     });
     let client = client(&[&node]);
     let holder = open(&client, TTL).await?;
@@ -215,19 +202,11 @@ async fn holder_keeps_the_secret_file_locked() -> Result<(), Box<dyn std::error:
 #[tokio::test]
 async fn other_instance_is_named() -> Result<(), Error> {
     let node = Node::start(1).await;
-    node.script(|seen| {
-        if seen.call != "open_lease" {
-            return Action::Default;
-        }
-        let holder = holdfast_proto::v1::LeaseHolder {
-            master_id: 1,
-            name: "master-a".to_owned(),
-            lease_id: 4,
-            lease_remaining_ms: 1500,
-        };
-        let outcome = Some(holdfast_proto::v1::open_lease_response::Outcome::HeldBy(holder));
-        Action::reply(holdfast_proto::v1::OpenLeaseResponse { header: None, outcome })
-    });
+    let name = "master-a".to_owned();
+    let holder = v1::LeaseHolder { master_id: 1, name, lease_id: 4, lease_remaining_ms: 1500 };
+    let outcome = Some(v1::open_lease_response::Outcome::HeldBy(holder));
+    let response = v1::OpenLeaseResponse { header: None, outcome };
+    node.on("open_lease", [Action::Reply(response.encode_to_vec())]);
     let client = client(&[&node]);
     let opened = LeaseHolder::open(&client, "master-a", &Instance::random(), TTL).await?;
     let Opened::HeldBy(holder) = opened else { panic!("it is held by another") };
@@ -246,7 +225,7 @@ async fn loss_is_logged_once_even_if_the_runtime_was_blocked() -> Result<(), Err
     open(&client, Duration::from_secs(3600)).await?.close().await?;
     assert_eq!(losses(), 0, "its holder has ended it");
 
-    node.script(|seen| if seen.call == "keep_alive" { Action::Hang } else { Action::Default });
+    node.on("keep_alive", [Action::Hang]);
     let holder = open(&client, TTL).await?;
     in_time(async {
         while losses() == 0 {

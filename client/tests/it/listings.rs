@@ -1,17 +1,18 @@
 //! Listings of a store on a cluster whose streams break: P2 and P6 as its client sees them.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Object, Store};
+use holdfast_proto::v1;
 use tokio::time::Instant;
 
-use crate::fake::in_time;
-use crate::uploads::{cluster, store};
+use crate::fake::{Node, Seen, in_time};
+use crate::uploads::{break_streams, cluster, store};
 
-/// Three parts of the shelf, of at most a thousand each, before the last one, which is empty.
+const LIST: &str = "list_stored_objects";
+/// The fake node lists these in three parts of at most a thousand each, and an empty last part.
 const COUNT: usize = 2500;
 
 /// Saves many objects; returns their ids in order.
@@ -22,6 +23,12 @@ async fn fill(store: &ClusterStore) -> Vec<u64> {
     let ids = in_time(store.list(&Filter::default())).await.expect("they are listed");
     assert_eq!(ids.len(), COUNT);
     ids.into_iter().map(Id::get).collect()
+}
+
+/// The id after which each listing began, but for that of [`fill`].
+fn listed_after(node: &Node) -> Vec<u64> {
+    let after_id = |seen: &Seen| seen.request::<v1::ListStoredObjectsRequest>().after_id;
+    node.seen(LIST)[1..].iter().map(after_id).collect()
 }
 
 /// All that a stream of records hands out, and the error that it ends with.
@@ -41,46 +48,38 @@ async fn drain(store: &ClusterStore) -> (Vec<u64>, Option<Error>) {
 // P6
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_breaks_before_its_first_record_is_begun_anew() {
-    let (_node, shelf, store) = cluster().await;
+    let (node, store) = cluster().await;
     let all = fill(&store).await;
     for collects in [true, false] {
-        {
-            let mut state = shelf.lock();
-            state.broken_listings = VecDeque::from([1, 1]);
-            state.listed_after.clear();
-        }
+        break_streams(&node, LIST, &[1, 1]);
         let listed = match collects {
             true => in_time(store.list_records(&Filter::default())).await,
             false => in_time(store.records(Filter::default()).try_collect()).await,
         };
         let listed: Vec<_> = listed.expect("it is begun anew");
         assert!(listed.iter().map(|listed| listed.id.get()).eq(all.iter().copied()));
-        assert_eq!(shelf.lock().listed_after, [0, 0, 0]);
     }
+    assert_eq!(listed_after(&node), [0; 2 * 3]);
 }
 
 // P2 P6: the same revision is the same objects, whoever has it.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_goes_on_at_its_revision() {
-    let (_node, shelf, store) = cluster().await;
+    let (node, store) = cluster().await;
     let all = fill(&store).await;
-    {
-        let mut state = shelf.lock();
-        state.broken_listings = VecDeque::from([2, 1, 2]);
-        state.listed_after.clear();
-    }
+    break_streams(&node, LIST, &[2, 1, 2]);
     let (listed, error) = drain(&store).await;
     assert!(error.is_none(), "{error:?}");
     assert!(listed == all, "other ids");
-    assert_eq!(shelf.lock().listed_after, [0, all[999], all[999], all[1999]]);
+    assert_eq!(listed_after(&node), [0, all[999], all[999], all[1999]]);
 }
 
 // P2: what is of two revisions is never shown as one listing.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_whose_revision_is_gone_says_so_and_ends() {
-    let (_node, shelf, store) = cluster().await;
+    let (node, store) = cluster().await;
     let all = fill(&store).await;
-    shelf.lock().broken_listings = VecDeque::from([3]);
+    break_streams(&node, LIST, &[3]);
     let mut records = store.records(Filter::default());
     let first = in_time(records.next()).await.expect("a record").expect("it is listed");
     assert_eq!(first.id.get(), all[0]);
@@ -108,10 +107,10 @@ async fn listing_whose_revision_is_gone_says_so_and_ends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_goes_on_nowhere_was_waited_for() {
     const WAIT: Duration = Duration::from_secs(1);
-    let (node, shelf, patient) = cluster().await;
+    let (node, patient) = cluster().await;
     let all = fill(&patient).await;
-    let store = store(vec![node.address.clone()], WAIT);
-    shelf.lock().broken_listings = VecDeque::from([2]);
+    let store = store(&node.address, WAIT);
+    break_streams(&node, LIST, &[2]);
     let mut records = store.records(Filter::default());
     let first = in_time(records.next()).await.expect("a record").expect("it is listed");
     assert_eq!(first.id.get(), all[0]);

@@ -14,6 +14,5 @@ mod pipeline;
 #[expect(clippy::print_stdout, clippy::unwrap_used, reason = "the same")]
 mod scale;
 mod sessions;
-mod shelf;
 mod uploads;
 mod vectors;

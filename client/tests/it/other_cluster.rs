@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::fake::{Action, CLUSTER, Gate, Node, OBJECT, SHORT, client, in_time};
-use crate::scale::HANG;
 use holdfast_client::stm::{Content, Key, Plan};
 use holdfast_client::{Client, Error, Instance, LeaseHolder, Loss, Opened};
+
+use crate::fake::{Action, CLUSTER, Node, OBJECT, SHORT, client, in_time};
+use crate::scale::HANG;
 
 const OTHER: &str = "0192f0c1-2c5e-7000-8000-000000000002";
 
@@ -89,10 +90,10 @@ async fn write_that_may_have_reached_the_old_cluster_is_unknown() -> Result<(), 
     let client = client(&[&node]);
     let state = client.state();
     state.set(OBJECT, "key", "value").await?;
-    node.script(|_| Action::Hang);
+    node.always(Action::Hang);
     let (error, ()) = tokio::join!(in_time(state.set(OBJECT, "key", "late")), async {
         node.await_seen("set_state", 2).await;
-        node.script(|_| Action::Default);
+        node.always(Action::Grant);
         node.replace(OTHER);
         node.cut();
     });
@@ -153,13 +154,13 @@ async fn cluster_that_may_be_out_of_reach_is_not_left() -> Result<(), Error> {
     client.state().get_object_id("name", "class").await?;
     let client = client.with_timeout(SHORT);
     for silent in [&two, &three] {
-        silent.script(|_| Action::Cut);
+        silent.always(Action::Cut);
     }
     one.replace(OTHER);
     let error = client.state().get_object_id("name", "class").await.expect_err("two may come back");
     assert!(error.to_string().contains(&format!("belongs to cluster {OTHER}")), "{error}");
     // Two of three are enough.
-    two.script(|_| Action::Default);
+    two.always(Action::Grant);
     two.replace(OTHER);
     let client = client.with_timeout(HANG);
     let moves = async {
@@ -189,13 +190,13 @@ async fn fails_with_both(client: &Client, nodes: &[&Node]) {
 #[tokio::test]
 async fn endpoints_of_two_clusters_are_an_error_that_names_both() -> Result<(), Error> {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
-    two.header(|header| header.cluster_id = OTHER.to_owned());
+    two.state().header.cluster_id = OTHER.to_owned();
     let client = client(&[&one, &two]);
     fails_with_both(&client, &[&one, &two]).await;
     let changes = |node: &Node| node.seen("set_state").len() + node.seen("remove_member").len();
     assert_eq!((changes(&one), changes(&two)), (0, 0));
     // Once that is mended the same client works.
-    two.header(|header| header.cluster_id = CLUSTER.to_owned());
+    two.state().header.cluster_id = CLUSTER.to_owned();
     let works = async {
         while client.state().set(OBJECT, "key", "value").await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -208,8 +209,7 @@ async fn endpoints_of_two_clusters_are_an_error_that_names_both() -> Result<(), 
 #[tokio::test]
 async fn endpoint_that_does_not_answer_holds_nobody_up() -> Result<(), Error> {
     let (one, silent) = (Node::start(1).await, Node::start(2).await);
-    let gate = Gate::closed();
-    silent.script(move |_| Action::Wait(gate.clone(), Box::new(Action::Default)));
+    silent.always(Action::Hang);
     let client = client(&[&one, &silent]).with_timeout(Duration::from_secs(600));
     in_time(client.state().set(OBJECT, "key", "value")).await?;
     silent.await_seen("status", 1).await;

@@ -2,25 +2,19 @@
 
 use std::time::Duration;
 
-use crate::fake::{
-    Action, Gate, Node, SHORT, client, client_of, closed_address, hedging_client, in_time,
-};
 use holdfast_client::{Applied, Error};
 use tonic::Code;
 
-/// Does `action` with copies of `set_state` of the given number, and grants everything else.
-fn nth_copy(node: &Node, nth: usize, mut action: impl FnMut() -> Action + Send + 'static) {
-    node.script(move |seen| match (seen.call, seen.earlier) {
-        ("set_state", earlier) if earlier == nth => action(),
-        _ => Action::Default,
-    });
-}
+use crate::fake::{
+    Action, CLUSTER, Gate, Node, SHORT, Seen, client, client_of, closed_address, hedging_client,
+    in_time,
+};
 
 // G5
 #[tokio::test]
 async fn silence_until_the_deadline_is_unknown() {
     let node = Node::start(1).await;
-    node.script(|seen| if seen.call == "set_state" { Action::Hang } else { Action::Default });
+    node.on("set_state", [Action::Hang]);
     let client = client(&[&node]).with_timeout(SHORT);
     let error = in_time(client.state().set(1, "key", "value")).await.expect_err("no answer");
     assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
@@ -32,12 +26,7 @@ async fn silence_until_the_deadline_is_unknown() {
 #[tokio::test]
 async fn silence_does_not_hide_what_was_said_before() {
     let node = Node::start(1).await;
-    let no_leader = node.no_leader();
-    node.script(move |seen| match (seen.call, seen.earlier) {
-        ("get_state", 0) => Action::fail(no_leader.clone()),
-        ("get_state", _) => Action::Hang,
-        _ => Action::Default,
-    });
+    node.on("get_state", [node.no_leader(), Action::Hang]);
     let client = client(&[&node]).with_timeout(SHORT);
     let error = in_time(client.state().get(1, "key")).await.expect_err("no answer");
     let expected = format!("{}: no answer; before that: NO_LEADER", node.address);
@@ -49,11 +38,7 @@ async fn silence_does_not_hide_what_was_said_before() {
 #[tokio::test]
 async fn definite_answers_until_the_deadline_are_not_applied() {
     let node = Node::start(1).await;
-    let no_leader = node.no_leader();
-    node.script(move |seen| match seen.call {
-        "set_state" => Action::fail(no_leader.clone()),
-        _ => Action::Default,
-    });
+    node.on("set_state", [node.no_leader()]);
     let client = client(&[&node]).with_timeout(SHORT);
     let error = in_time(client.state().set(1, "key", "value")).await.expect_err("no leader");
     assert!(matches!(&error, Error::NotApplied { .. }), "{error:?}");
@@ -62,19 +47,15 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
     assert_eq!(error.header().map(|header| header.node_id), Some(1));
     let seen = node.seen("set_state");
     assert!(seen.len() > 1, "it was tried again");
-    assert!(seen.iter().all(|copy| copy.seq() == 1));
-    assert!(seen[1..].iter().all(|copy| copy.is_resent()));
+    assert!(seen.iter().all(|attempt| attempt.seq() == 1));
+    assert!(seen[1..].iter().all(|attempt| attempt.is_resent()));
 }
 
 // G5: the no to a copy that is sent just before the deadline would come too late.
 #[tokio::test]
-async fn late_no_is_not_followed_by_another_copy() {
-    let (node, gate) = (Node::start(1).await, Gate::closed());
-    let (no_leader, held) = (node.no_leader(), gate.clone());
-    node.script(move |seen| match seen.call {
-        "set_state" => Action::Wait(held.clone(), Box::new(Action::fail(no_leader.clone()))),
-        _ => Action::Default,
-    });
+async fn late_no_is_not_followed_by_another_attempt() {
+    let (node, gate) = (Node::start(1).await, Gate::default());
+    node.on("set_state", [gate.then(node.no_leader())]);
     let state = client(&[&node]).with_timeout(Duration::from_millis(1500)).state();
     let hold = async {
         let told = node.await_seen("set_state", 1).await[0].timeout;
@@ -91,10 +72,7 @@ async fn late_no_is_not_followed_by_another_copy() {
 async fn foreign_status_is_not_a_definite_answer() {
     for code in [Code::Unavailable, Code::InvalidArgument, Code::NotFound, Code::Internal] {
         let node = Node::start(1).await;
-        node.script(move |seen| match seen.call {
-            "set_state" => Action::fail(tonic::Status::new(code, "from a proxy")),
-            _ => Action::Default,
-        });
+        node.on("set_state", [Action::Fail(tonic::Status::new(code, "from a proxy"))]);
         let client = client(&[&node]).with_timeout(SHORT);
         let error = in_time(client.state().set(1, "key", "value")).await.expect_err("no answer");
         assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{code:?}: {error:?}");
@@ -113,8 +91,7 @@ async fn unreachable_cluster_is_not_applied() {
 #[tokio::test]
 async fn refusal_says_why() {
     let node = Node::start(1).await;
-    let refusal = node.status(Code::NotFound, "UNKNOWN_OBJECT", "no");
-    nth_copy(&node, 0, move || Action::fail(refusal.clone()));
+    node.on("set_state", [node.refusal(Code::NotFound, "UNKNOWN_OBJECT"), Action::Grant]);
     let client = client(&[&node]);
     let error = in_time(client.state().set(1, "key", "value")).await.expect_err("refused");
     let Error::Refused { reason, code, message, fields, header } = &error else {
@@ -123,22 +100,17 @@ async fn refusal_says_why() {
     assert_eq!((reason.as_str(), *code), ("UNKNOWN_OBJECT", Code::NotFound));
     assert_eq!(message, "UNKNOWN_OBJECT said node 1");
     assert_eq!(fields.iter().collect::<Vec<_>>(), [(&"detail".to_owned(), &"17".to_owned())]);
-    assert_eq!(
-        header.as_ref().map(|header| header.cluster_id.as_str()),
-        Some(crate::fake::CLUSTER)
-    );
+    assert_eq!(header.as_ref().map(|header| header.cluster_id.as_str()), Some(CLUSTER));
     assert_eq!(node.seen("set_state").len(), 1);
 }
 
 // G5: the copy in the air may have been applied.
 #[tokio::test]
-async fn refusal_waits_for_the_copies_in_the_air() -> Result<(), Error> {
+async fn refusal_waits_for_the_attempts_in_flight() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
-    let gate = Gate::closed();
-    let held = gate.clone();
-    nth_copy(&one, 0, move || Action::Wait(held.clone(), Box::new(Action::Default)));
-    let refusal = two.status(Code::ResourceExhausted, "QUOTA", "no");
-    nth_copy(&two, 0, move || Action::fail(refusal.clone()));
+    let gate = Gate::default();
+    one.on("set_state", [gate.then(Action::Grant), Action::Grant]);
+    two.on("set_state", [two.refusal(Code::ResourceExhausted, "QUOTA"), Action::Grant]);
     let client = hedging_client(&[&one, &two, &three]);
     let state = client.state();
     let (written, ()) = tokio::join!(in_time(state.set(1, "key", "value")), async {
@@ -148,26 +120,25 @@ async fn refusal_waits_for_the_copies_in_the_air() -> Result<(), Error> {
         gate.open();
     });
     assert!(written?.written);
-    let copies = [&one, &two, &three].map(|node| node.seen("set_state").len());
-    assert_eq!(copies, [1, 1, 0]);
+    let attempts = [&one, &two, &three].map(|node| node.seen("set_state").len());
+    assert_eq!(attempts, [1, 1, 0]);
     Ok(())
 }
 
-/// The first copy is answered only when the second, to another node, is on its way for good.
-fn hedged(one: &Node, two: &Node) -> Gate {
-    let gate = Gate::closed();
-    let held = gate.clone();
-    nth_copy(one, 0, move || Action::Wait(held.clone(), Box::new(Action::Default)));
-    nth_copy(two, 0, || Action::Hang);
+/// Holds the first attempt at `one` behind a gate, and does `later` with further ones. The first at `two` hangs.
+fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
+    let gate = Gate::default();
+    one.on("set_state", [gate.then(Action::Grant), later]);
+    two.on("set_state", [Action::Hang, Action::Grant]);
     gate
 }
 
 // G4, S3: an answer to the first copy may have left no outcome behind, so that the second one would
 // still be carried out.
 #[tokio::test]
-async fn answer_to_the_first_copy_is_not_enough_beside_a_second() -> Result<(), Error> {
+async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
-    let gate = hedged(&one, &two);
+    let gate = hedged(&one, &two, Action::Grant);
     let client = hedging_client(&[&one, &two, &three]);
     let state = client.state();
     let (written, _) = tokio::join!(in_time(state.set(1, "key", "value")), async {
@@ -175,30 +146,24 @@ async fn answer_to_the_first_copy_is_not_enough_beside_a_second() -> Result<(), 
         gate.open();
     });
     assert!(written?.written);
-    let copies: Vec<_> = [&one, &three].iter().flat_map(|node| node.seen("set_state")).collect();
-    assert_eq!(copies.iter().filter(|copy| copy.is_resent()).count(), 1, "{copies:?}");
-    assert!(copies.iter().all(|copy| copy.seq() == 1));
+    let attempts: Vec<_> = [&one, &three].iter().flat_map(|node| node.seen("set_state")).collect();
+    assert_eq!(attempts.iter().filter(|attempt| attempt.is_resent()).count(), 1, "{attempts:?}");
+    assert!(attempts.iter().all(|attempt| attempt.seq() == 1));
     Ok(())
 }
 
 // G4, G5
 #[tokio::test]
-async fn answer_to_the_first_copy_alone_leaves_the_outcome_open() {
+async fn answer_to_the_first_attempt_alone_leaves_the_outcome_open() {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
-    let gate = hedged(&one, &two);
-    let held = gate.clone();
-    one.script(move |seen| match (seen.call, seen.earlier) {
-        ("set_state", 0) => Action::Wait(held.clone(), Box::new(Action::Default)),
-        ("set_state", _) => Action::Hang,
-        _ => Action::Default,
-    });
+    let gate = hedged(&one, &two, Action::Hang);
     let client = hedging_client(&[&one, &two]).with_timeout(2 * SHORT);
     let state = client.state();
     let (result, _) = tokio::join!(in_time(state.set(1, "key", "value")), async {
         two.await_seen("set_state", 1).await;
         gate.open();
     });
-    let error = result.expect_err("the second copy may still be carried out");
+    let error = result.expect_err("the second attempt may still be carried out");
     assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
 }
 
@@ -206,8 +171,8 @@ async fn answer_to_the_first_copy_alone_leaves_the_outcome_open() {
 #[tokio::test]
 async fn expired_session_is_reported_and_the_write_not_moved() -> Result<(), Error> {
     let node = Node::start(1).await;
-    let refusal = node.status(Code::FailedPrecondition, "SESSION_EXPIRED", "no");
-    nth_copy(&node, 0, move || Action::fail(refusal.clone()));
+    let expired = node.refusal(Code::FailedPrecondition, "SESSION_EXPIRED");
+    node.on("set_state", [expired, Action::Grant]);
     let client = client(&[&node]);
     let error = in_time(client.state().set(1, "key", "first")).await.expect_err("expired");
     assert!(matches!(&error, Error::SessionExpired { session: 100, .. }), "{error:?}");
@@ -215,16 +180,16 @@ async fn expired_session_is_reported_and_the_write_not_moved() -> Result<(), Err
     // The next write opens a session of its own, and begins to count again.
     in_time(client.state().set(1, "key", "second")).await?;
     let seen = node.seen("set_state");
-    let texts: Vec<_> = seen.iter().map(|copy| copy.text.as_str()).collect();
+    let texts: Vec<_> = seen.iter().map(Seen::value).collect();
     assert_eq!(texts, ["first", "second"]);
-    assert_eq!(seen[1].context.map(|c| (c.session_id, c.seq)), Some((101, 1)));
+    assert_eq!(seen[1].number(), (101, 1));
     Ok(())
 }
 
 #[tokio::test]
 async fn dropped_write_is_given_up() -> Result<(), Error> {
     let node = Node::start(1).await;
-    nth_copy(&node, 0, || Action::Hang);
+    node.on("set_state", [Action::Hang, Action::Grant]);
     let client = client(&[&node]);
     {
         let state = client.state();
@@ -236,7 +201,7 @@ async fn dropped_write_is_given_up() -> Result<(), Error> {
     }
     in_time(client.state().set(1, "key", "next")).await?;
     let seen = node.seen("set_state");
-    assert_eq!(seen.iter().map(|copy| copy.text.as_str()).collect::<Vec<_>>(), ["dropped", "next"]);
+    assert_eq!(seen.iter().map(Seen::value).collect::<Vec<_>>(), ["dropped", "next"]);
     // A copy of it that is still on its way is stale from here on, which only the log can tell.
     assert_eq!(seen[1].context.map(|c| (c.seq, c.first_incomplete)), Some((2, 2)));
     assert!(seen[1].is_resent());

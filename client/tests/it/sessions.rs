@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::fake::{Action, Gate, Node, SHORT, client, in_time};
 use holdfast_client::Error;
 use tokio::task::JoinSet;
+
+use crate::fake::{Action, Gate, Node, Seen, client, in_time};
 
 // G4
 #[tokio::test]
@@ -21,7 +22,7 @@ async fn clones_share_one_session() -> Result<(), Error> {
         assert!(written?.written);
     }
     assert_eq!(node.seen("open_session").len(), 1);
-    let seqs: BTreeSet<u64> = node.seen("set_state").iter().map(crate::fake::Seen::seq).collect();
+    let seqs: BTreeSet<u64> = node.seen("set_state").iter().map(Seen::seq).collect();
     assert_eq!(seqs, (1..=50).collect());
     Ok(())
 }
@@ -30,12 +31,8 @@ async fn clones_share_one_session() -> Result<(), Error> {
 #[tokio::test]
 async fn first_incomplete_waits_for_the_slowest_write() -> Result<(), Error> {
     let node = Node::start(1).await;
-    let gate = Gate::closed();
-    let held = gate.clone();
-    node.script(move |seen| match seen.text.as_str() {
-        "slow" => Action::Wait(held.clone(), Box::new(Action::Default)),
-        _ => Action::Default,
-    });
+    let gate = Gate::default();
+    node.on("set_state", [gate.then(Action::Grant), Action::Grant]);
     let state = client(&[&node]).with_timeout(Duration::from_secs(60)).state();
     let (slow, quick) = tokio::join!(in_time(state.set(1, "a", "slow")), async {
         node.await_seen("set_state", 1).await;
@@ -48,8 +45,8 @@ async fn first_incomplete_waits_for_the_slowest_write() -> Result<(), Error> {
     quick?;
     state.set(1, "d", "last").await?;
     let of = |text: &str| -> Vec<(u64, u64)> {
-        let seen = node.seen("set_state").into_iter().filter(|copy| copy.text == text);
-        seen.filter_map(|copy| copy.context.map(|c| (c.seq, c.first_incomplete))).collect()
+        let seen = node.seen("set_state").into_iter().filter(|attempt| attempt.value() == text);
+        seen.filter_map(|attempt| attempt.context.map(|c| (c.seq, c.first_incomplete))).collect()
     };
     assert_eq!(of("quick"), [(2, 1), (3, 1)]);
     assert_eq!(of("last"), [(4, 4)]);
@@ -60,7 +57,7 @@ async fn first_incomplete_waits_for_the_slowest_write() -> Result<(), Error> {
 #[tokio::test]
 async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
     let node = Node::start(1).await;
-    node.grant_session_idle(Duration::from_secs(4));
+    node.state().session_idle_ms = 4000;
     let client = client(&[&node]).with_timeout(Duration::from_secs(30));
     in_time(client.state().set(1, "key", "value")).await?;
     let timeout = node.seen("set_state")[0].timeout;
@@ -74,14 +71,13 @@ async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
 async fn session_that_may_have_expired_is_replaced() -> Result<(), Error> {
     let node = Node::start(1).await;
     // Too old to begin a write after half of this.
-    node.grant_session_idle(2 * SHORT);
+    node.state().session_idle_ms = 2000;
     let client = client(&[&node]);
     in_time(client.state().set(1, "key", "first")).await?;
-    tokio::time::sleep(SHORT).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
     in_time(client.state().set(1, "key", "second")).await?;
-    let contexts: Vec<_> = node.seen("set_state").iter().filter_map(|copy| copy.context).collect();
-    assert_eq!((contexts[0].session_id, contexts[0].seq), (100, 1));
-    assert_eq!((contexts[1].session_id, contexts[1].seq), (101, 1));
+    let numbers: Vec<_> = node.seen("set_state").iter().map(Seen::number).collect();
+    assert_eq!(numbers[..2], [(100, 1), (101, 1)]);
     Ok(())
 }
 

@@ -6,30 +6,43 @@ use std::time::Duration;
 
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Object, Store};
 use holdfast_client::{Applied, ClientConfig};
-use tonic::Code;
+use holdfast_proto::v1;
+use tonic::{Code, Status};
 
-use crate::fake::{Node, SHORT, closed_address, in_time};
+use crate::fake::{Action, Node, SHORT, Seen, closed_address, in_time};
 use crate::persistence::contract;
-use crate::shelf::Shelf;
+use crate::scale::HANG;
 
 const KIB: usize = 1 << 10;
 const CHUNK: usize = 512 * KIB;
 
-/// A cluster of one node, and a store on it that waits for ten seconds.
-pub(crate) async fn cluster() -> (Node, Shelf, ClusterStore) {
-    let shelf = Shelf::default();
-    let node = Node::start_with(1, Some(shelf.clone())).await;
-    let store = store(vec![node.address.clone()], crate::scale::HANG);
-    (node, shelf, store)
+/// A cluster of one node, and a store on it.
+pub(crate) async fn cluster() -> (Node, ClusterStore) {
+    let node = Node::start(1).await;
+    let store = store(&node.address, HANG);
+    (node, store)
 }
 
-pub(crate) fn store(endpoints: Vec<String>, wait: Duration) -> ClusterStore {
-    ClusterStore::new(ClientConfig { endpoints, call_timeout: wait, ..ClientConfig::default() })
+pub(crate) fn store(address: &str, wait: Duration) -> ClusterStore {
+    ClusterStore::new(ClientConfig { call_timeout: wait, ..ClientConfig::new([address]) })
+}
+
+/// Breaks the next answers to a call after these numbers of parts.
+pub(crate) fn break_streams(node: &Node, call: &'static str, parts: &[usize]) {
+    node.on(call, parts.iter().copied().map(Action::BreakAfter).chain([Action::Grant]));
 }
 
 fn large(chunks: usize) -> Object {
     let byte = |at: usize| u8::try_from((at / CHUNK * 7 + at) % 256).expect("below 256");
     Object::new("Large", (0..chunks * CHUNK).map(byte).collect::<Vec<u8>>())
+}
+
+/// Ends each stream of an upload after this many answers, with one more message staged and not answered.
+fn end_uploads_after(node: &Node, answers: usize) {
+    node.script(move |seen| match seen.call {
+        "upload" if seen.position == answers => Action::applied_then(Action::Fail(Status::ok(""))),
+        _ => Action::Grant,
+    });
 }
 
 async fn comes_back(store: &ClusterStore, object: &Object) {
@@ -40,8 +53,7 @@ async fn comes_back(store: &ClusterStore, object: &Object) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_of_a_cluster_keeps_the_contract() {
-    let shelf = Shelf::default();
-    let node = Node::start_with(1, Some(shelf)).await;
+    let node = Node::start(1).await;
     let open = |place: &str| -> Arc<dyn Store> {
         let mut config = ClientConfig::new([&node.address]);
         config.namespace = place.to_owned();
@@ -53,17 +65,22 @@ async fn client_of_a_cluster_keeps_the_contract() {
 // P3: what was answered is not sent again, and what was not is.
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_upload_goes_on_behind_what_was_answered() {
-    let (_node, shelf, store) = cluster().await;
-    shelf.lock().break_after = Some(3);
+    let (node, store) = cluster().await;
+    end_uploads_after(&node, 3);
     let object = large(20);
     in_time(store.save(&object)).await.expect("it goes on");
     comes_back(&store, &object).await;
-    let state = shelf.lock();
-    assert_eq!((state.opened, store.progress().bytes().0), (1, (40 * CHUNK) as u64));
-    let firsts: Vec<u64> = state.streams.iter().map(|stream| stream[0]).collect();
+    assert_eq!(node.seen("open_upload").len(), 1);
+    assert_eq!(store.progress().bytes().0, (40 * CHUNK) as u64);
+    let number = |seen: &Seen| seen.request::<v1::UploadRequest>().number;
+    let messages = node.seen("upload");
+    let streams = messages.chunk_by(|_, next| next.position > 0);
+    let streams: Vec<Vec<u64>> =
+        streams.map(|stream| stream.iter().map(number).collect()).collect();
+    let firsts: Vec<u64> = streams.iter().map(|stream| stream[0]).collect();
     // 20 chunks; the object that names them comes behind, on a stream of its own.
     assert_eq!(firsts, [1, 4, 7, 10, 13, 16, 19, 21]);
-    for stream in &state.streams {
+    for stream in &streams {
         assert!(stream.windows(2).all(|pair| pair[1] == pair[0] + 1), "{stream:?}");
         // The window is 4 MiB, and opens with the answers.
         assert!(stream.len() <= 3 + 8, "{stream:?}");
@@ -73,15 +90,21 @@ async fn broken_upload_goes_on_behind_what_was_answered() {
 // P3
 #[tokio::test(flavor = "multi_thread")]
 async fn lapsed_upload_is_begun_anew() {
-    let (_node, shelf, store) = cluster().await;
-    shelf.lock().lapse = 2;
+    let (node, store) = cluster().await;
+    let lapsed = node.refusal(Code::NotFound, "UNKNOWN_UPLOAD");
+    // All but the third and the seventh lapse after two messages.
+    node.script(move |seen| match (seen.call, seen.position) {
+        ("upload", 2) if ![3, 7].contains(&seen.request::<v1::UploadRequest>().upload_id) => {
+            lapsed.clone()
+        }
+        _ => Action::Grant,
+    });
     let object = large(4);
     in_time(store.save(&object)).await.expect("the third one lives");
     comes_back(&store, &object).await;
-    assert_eq!(shelf.lock().opened, 3);
+    assert_eq!(node.seen("open_upload").len(), 3);
 
     // Not for ever. The object keeps its id, and can be saved again.
-    shelf.lock().lapse = 3;
     let object = large(5);
     let error = in_time(store.save(&object)).await.expect_err("all of them lapse");
     let said = error.of_call().and_then(|error| error.reason()).map(str::to_owned);
@@ -95,38 +118,34 @@ async fn lapsed_upload_is_begun_anew() {
 // P3 G9
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_upload_is_abandoned() {
-    let (_node, shelf, store) = cluster().await;
-    shelf.lock().refuse = Some((Code::ResourceExhausted, "QUOTA_FULL"));
+    let (node, store) = cluster().await;
+    node.on("upload", [node.refusal(Code::ResourceExhausted, "QUOTA_FULL")]);
     let error = in_time(store.save(&large(4))).await.expect_err("there is no room");
     assert!(matches!(error, Error::Refused { .. }) && !error.is_unavailable(), "{error:?}");
-    let counted = {
-        let state = shelf.lock();
-        (state.opened, state.abandoned)
-    };
-    assert_eq!(counted, (1, 1));
+    assert_eq!((node.seen("open_upload").len(), node.state().objects.uploads.len()), (1, 0));
     assert!(store.list(&Filter::default()).await.expect("it lists").is_empty());
 }
 
 // P2 P6
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_load_is_begun_anew() {
-    let (_node, shelf, store) = cluster().await;
+    let (node, store) = cluster().await;
     let object = large(3);
     in_time(store.save(&object)).await.expect("it is saved");
-    shelf.lock().broken_loads = 3;
+    break_streams(&node, "load_objects", &[1, 1, 1]);
     in_time(comes_back(&store, &object)).await;
-    assert_eq!(shelf.lock().loads, 4);
+    assert_eq!(node.seen("load_objects").len(), 4);
 }
 
 // P3: parts of two trees are never shown as one.
 #[tokio::test(flavor = "multi_thread")]
 async fn load_under_which_all_changes_is_given_up() {
-    let (_node, shelf, store) = cluster().await;
+    let (node, store) = cluster().await;
     let mut root = Object::new("Root", b"root".to_vec());
     root.children = vec![Arc::new(Object::new("Leaf", b"leaf".to_vec()))];
     let id = in_time(store.save(&root)).await.expect("it is saved");
     assert_eq!(store.load(id).await.expect("it loads").len(), 2);
-    shelf.lock().is_restless = true;
+    node.state().objects.is_restless = true;
     let error = in_time(store.load(id)).await.expect_err("its leaf is never of its revision");
     assert!(matches!(error, Error::Unsteady { tries: 16, .. }), "{error:?}");
     // Alone it is what it is.
@@ -136,7 +155,7 @@ async fn load_under_which_all_changes_is_given_up() {
 // P6 G5
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_there_is_no_load_error() {
-    let store = store(vec![closed_address()], Duration::from_millis(200));
+    let store = store(&closed_address(), Duration::from_millis(200));
     let object = large(4);
     for error in [
         in_time(store.load(Id::LOWEST)).await.map(drop).expect_err("nobody is there"),
@@ -151,12 +170,11 @@ async fn nobody_there_is_no_load_error() {
 // P6: an upload is given up when nothing goes on, not because it takes long.
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_that_goes_nowhere_is_given_up() {
-    let (_node, shelf, _) = cluster().await;
-    let node = Node::start_with(2, Some(shelf.clone())).await;
-    let store = store(vec![node.address.clone()], SHORT);
+    let node = Node::start(1).await;
+    let store = store(&node.address, SHORT);
     // So that it has ids and a session.
     in_time(store.save(&Object::new("Small", b"".to_vec()))).await.expect("it is saved");
-    shelf.lock().break_after = Some(0);
+    end_uploads_after(&node, 0);
     let error = in_time(store.save(&large(4))).await.expect_err("no message is answered");
     assert!(error.is_unavailable(), "{error:?}");
     assert!(error.to_string().contains(&node.address), "{error}");
@@ -165,16 +183,15 @@ async fn upload_that_goes_nowhere_is_given_up() {
 // G5: what is not known of a step before the save is no doubt about the save.
 #[tokio::test(flavor = "multi_thread")]
 async fn save_that_got_no_ids_was_not_carried_out() {
-    let (_node, shelf, _) = cluster().await;
-    let node = Node::start_with(2, Some(shelf.clone())).await;
-    let store = store(vec![node.address.clone()], SHORT);
-    shelf.lock().is_deaf = true;
+    let node = Node::start(1).await;
+    let store = store(&node.address, SHORT);
+    node.on("lease_ids", [Action::Hang]);
     let object = Object::new("Small", b"".to_vec());
     let error = in_time(store.save(&object)).await.expect_err("the lease of ids hangs");
     assert!(matches!(error, Error::Unavailable { applied: Applied::No, .. }), "{error:?}");
-    shelf.lock().is_deaf = false;
+    node.always(Action::Grant);
     in_time(store.save(&object)).await.expect("it is saved");
-    shelf.lock().is_deaf = true;
+    node.on("save_objects", [Action::Hang]);
     let error = in_time(store.save(&object)).await.expect_err("the save hangs");
     assert!(matches!(error, Error::Unavailable { applied: Applied::Unknown, .. }), "{error:?}");
 }

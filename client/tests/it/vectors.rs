@@ -8,7 +8,7 @@ use holdfast_proto::v1;
 use serde::Deserialize;
 use tonic::Status;
 
-use crate::fake::{Action, CLUSTER, Node, SHORT, client, status_with};
+use crate::fake::{Action, CLUSTER, Node, SHORT, client, status};
 use crate::scale::HANG;
 
 #[derive(Deserialize)]
@@ -17,7 +17,7 @@ struct Vectors {
     scripts: Vec<Script>,
 }
 
-#[derive(Clone, Deserialize)]
+#[derive(Deserialize)]
 struct Said {
     code: i32,
     reason: Option<String>,
@@ -39,7 +39,7 @@ impl Said {
         let Some(reason) = &self.reason else { return Status::new(self.code.into(), "foreign") };
         let header = v1::ResponseHeader { cluster_id: CLUSTER.to_owned(), ..Default::default() };
         let fields: Vec<_> = self.metadata.iter().map(|(name, text)| (&**name, &**text)).collect();
-        status_with(&header, self.code.into(), reason, &fields)
+        status(&header, self.code.into(), reason, &fields)
     }
 }
 
@@ -48,22 +48,22 @@ async fn every_script_ends_in_its_outcome() -> Result<(), serde_json::Error> {
     let Vectors { statuses, scripts } =
         serde_json::from_str(include_str!("../../../proto/vectors/outcomes.json"))?;
     assert!(!scripts.is_empty());
-    let runs = scripts.into_iter().map(|script| run(script, statuses.clone()));
+    let runs = scripts.into_iter().map(|script| run(script, &statuses));
     futures::stream::iter(runs).for_each_concurrent(3, |run| run).await;
     Ok(())
 }
 
-async fn run(script: Script, statuses: BTreeMap<String, Said>) {
+async fn run(script: Script, statuses: &BTreeMap<String, Said>) {
     let Script { name, call, fates, outcome, copies } = script;
     let method = if call == "write" { "set_state" } else { "get_state" };
     let (node, last) = (Node::start(1).await, fates.len() - 1);
-    node.script(move |seen| match fates[seen.earlier.min(last)].as_str() {
-        _ if seen.call != method => Action::Default,
-        "answer" => Action::Default,
+    let actions = fates.iter().map(|fate| match fate.as_str() {
+        "answer" => Action::Grant,
         "cut" => Action::Cut,
         "silence" => Action::Hang,
-        status => Action::fail(statuses[status].status()),
+        status => Action::Fail(statuses[status].status()),
     });
+    node.on(method, actions);
     let state = client(&[&node]).with_timeout(copies.map_or(SHORT, |_| HANG)).state();
     let error = match call.as_str() {
         "write" => state.set(1, "key", "value").await.err(),
@@ -79,7 +79,7 @@ async fn run(script: Script, statuses: BTreeMap<String, Said>) {
     assert_eq!(reported, outcome, "{name}: {error:?}");
     let seen = node.seen(method);
     assert!(copies.map_or(seen.len() > last, |copies| seen.len() == copies), "{name}: {seen:?}");
-    for (nth, context) in seen.iter().filter_map(|copy| copy.context).enumerate() {
+    for (nth, context) in seen.iter().filter_map(|attempt| attempt.context).enumerate() {
         assert_eq!((context.session_id, context.seq, context.resent), (100, 1, nth > 0), "{name}");
     }
 }

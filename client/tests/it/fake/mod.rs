@@ -1,0 +1,294 @@
+//! A node that does what a test tells it to, and records what it was asked.
+//!
+//! It serves every call of the API on a real TCP port (`server`). Without a script it carries calls out as a small
+//! cluster would (`state`, `objects`). A script sees each request first, and may answer, refuse, delay or swallow
+//! it, or break all connections.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod objects;
+mod server;
+mod state;
+
+use std::collections::{HashMap, VecDeque};
+use std::net::{Shutdown, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use holdfast_client::{Client, ClientConfig};
+use holdfast_proto::v1;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
+
+pub(crate) use self::server::Seen;
+use self::state::State;
+use crate::scale::HANG;
+
+pub(crate) const CLUSTER: &str = "0192f0c1-2c5e-7000-8000-000000000001";
+/// The id of every object.
+pub(crate) const OBJECT: i64 = 7;
+/// The timeout of a call that is meant to run into its deadline.
+pub(crate) const SHORT: Duration = Duration::from_secs(1);
+
+/// What a script does with a request.
+#[derive(Clone)]
+pub(crate) enum Action {
+    /// Carries it out, as without a script.
+    Grant,
+    /// Answers with this encoded response.
+    Reply(Vec<u8>),
+    Fail(Status),
+    /// Never answers.
+    Hang,
+    /// Cuts all connections to the node, without an answer.
+    Cut,
+    /// Breaks the stream of its answer after this many parts.
+    BreakAfter(usize),
+    /// Carries it out, and then does this instead of answering.
+    Applied(Box<Action>),
+    /// Waits for the gate to open, and then does this.
+    Wait(Gate, Box<Action>),
+}
+
+impl Action {
+    pub(crate) fn applied_then(action: Action) -> Action {
+        Action::Applied(Box::new(action))
+    }
+}
+
+/// Holds requests until it is opened, and then stays open.
+#[derive(Clone, Default)]
+pub(crate) struct Gate(watch::Sender<bool>);
+
+impl Gate {
+    pub(crate) fn then(&self, action: Action) -> Action {
+        Action::Wait(self.clone(), Box::new(action))
+    }
+
+    pub(crate) fn open(&self) {
+        self.0.send_replace(true);
+    }
+}
+
+pub(crate) struct Node {
+    /// Where clients reach it.
+    pub(crate) address: String,
+    shared: Arc<Shared>,
+    server: JoinHandle<()>,
+}
+
+type Script = Box<dyn FnMut(&Seen) -> Action + Send>;
+/// The encoded responses to one request, and the error that may end them.
+type Replies = Vec<Result<Vec<u8>, Status>>;
+
+struct Shared {
+    state: Mutex<State>,
+    script: Mutex<Script>,
+    seen: watch::Sender<Vec<Seen>>,
+    connections: Mutex<Vec<TcpStream>>,
+}
+
+impl Node {
+    pub(crate) async fn start(node_id: u64) -> Node {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let shared = Arc::new(Shared {
+            state: Mutex::new(State::new(node_id)),
+            script: Mutex::new(Box::new(|_| Action::Grant)),
+            seen: watch::Sender::default(),
+            connections: Mutex::default(),
+        });
+        Node { address, server: server::spawn(shared.clone(), listener), shared }
+    }
+
+    /// Puts `script` in front of all further requests, in place of the last one.
+    pub(crate) fn script(&self, script: impl FnMut(&Seen) -> Action + Send + 'static) {
+        *self.shared.script.lock().unwrap() = Box::new(script);
+    }
+
+    /// A script that takes these actions for the next calls of one name, and then repeats the last one.
+    pub(crate) fn on(&self, call: &'static str, actions: impl IntoIterator<Item = Action>) {
+        let mut actions = VecDeque::from_iter(actions);
+        self.script(move |seen| match actions.len() {
+            _ if seen.call != call => Action::Grant,
+            1 => actions[0].clone(),
+            _ => actions.pop_front().unwrap(),
+        });
+    }
+
+    /// A script that takes this action for every request.
+    pub(crate) fn always(&self, action: Action) {
+        self.script(move |_| action.clone());
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.shared.state()
+    }
+
+    /// Puts a node of another cluster, which is empty, in this one's place.
+    pub(crate) fn replace(&self, cluster: &str) {
+        self.state().replace(cluster);
+    }
+
+    /// Cuts all connections.
+    pub(crate) fn cut(&self) {
+        self.shared.cut();
+    }
+
+    /// Names the leader in all further responses.
+    pub(crate) fn hint(&self, leader: &Node, term: u64) {
+        let leader_id = leader.state().header.node_id;
+        let header = &mut self.state().header;
+        (header.leader_id, header.term) = (leader_id, term);
+        header.leader_endpoint.clone_from(&leader.address);
+    }
+
+    /// Refuses with the header that this node has now.
+    pub(crate) fn refusal(&self, code: Code, reason: &str) -> Action {
+        Action::Fail(status(&self.state().header, code, reason, &[("detail", "17")]))
+    }
+
+    pub(crate) fn no_leader(&self) -> Action {
+        self.refusal(Code::Unavailable, "NO_LEADER")
+    }
+
+    /// The requests of this call so far.
+    pub(crate) fn seen(&self, call: &str) -> Vec<Seen> {
+        self.shared.seen.borrow().iter().filter(|seen| seen.call == call).cloned().collect()
+    }
+
+    /// Waits until the node has got this many requests of this call, and returns them.
+    pub(crate) async fn await_seen(&self, call: &str, count: usize) -> Vec<Seen> {
+        let is_enough = |all: &Vec<Seen>| all.iter().filter(|it| it.call == call).count() >= count;
+        drop(in_time(self.shared.seen.subscribe().wait_for(is_enough)).await);
+        self.seen(call)
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.server.abort();
+        self.cut();
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    fn cut(&self) {
+        for connection in self.connections.lock().unwrap().drain(..) {
+            // The client may have closed it.
+            let _ = connection.shutdown(Shutdown::Both);
+        }
+    }
+
+    fn record(&self, seen: &Seen) {
+        self.seen.send_modify(|all| all.push(seen.clone()));
+    }
+
+    /// Does with one request what the script says.
+    async fn reply(&self, seen: &Seen) -> Result<Replies, Status> {
+        let mut action = self.decide(seen);
+        self.record(seen);
+        loop {
+            action = match action {
+                Action::Grant => return self.state().grant(seen),
+                Action::Reply(response) => return Ok(vec![Ok(self.state().headed(response))]),
+                Action::Fail(status) => return Err(status),
+                Action::Hang => std::future::pending().await,
+                Action::Cut => {
+                    self.cut();
+                    Action::Hang
+                }
+                Action::BreakAfter(count) => {
+                    let parts = self.state().grant(seen)?.into_iter().take(count);
+                    return Ok(parts.chain([Err(Status::unavailable("broken off"))]).collect());
+                }
+                Action::Applied(then) => {
+                    self.state().grant(seen)?;
+                    *then
+                }
+                Action::Wait(gate, then) => {
+                    gate.0.subscribe().wait_for(|is_open| *is_open).await.unwrap();
+                    *then
+                }
+            };
+        }
+    }
+
+    fn decide(&self, seen: &Seen) -> Action {
+        let header = self.state().header.clone();
+        if seen.cluster.as_ref().is_some_and(|cluster| *cluster != header.cluster_id) {
+            return Action::Fail(status(&header, Code::FailedPrecondition, "OTHER_CLUSTER", &[]));
+        }
+        self.script.lock().unwrap()(seen)
+    }
+}
+
+/// A status as a node makes it. The call was not applied, unless `fields` say otherwise.
+pub(crate) fn status(
+    header: &v1::ResponseHeader,
+    code: Code,
+    reason: &str,
+    fields: &[(&str, &str)],
+) -> Status {
+    let mut metadata = HashMap::from([
+        ("applied".to_owned(), "no".to_owned()),
+        ("cluster_id".to_owned(), header.cluster_id.clone()),
+        ("node_id".to_owned(), header.node_id.to_string()),
+        ("revision".to_owned(), header.revision.to_string()),
+        ("term".to_owned(), header.term.to_string()),
+        ("leader_id".to_owned(), header.leader_id.to_string()),
+        ("leader_endpoint".to_owned(), header.leader_endpoint.clone()),
+    ]);
+    metadata.extend(fields.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
+    let details = ErrorDetails::with_error_info(reason, "holdfast", metadata);
+    Status::with_error_details(code, format!("{reason} said node {}", header.node_id), details)
+}
+
+/// A client of these nodes that does not take a slow machine for a silent node.
+pub(crate) fn client(nodes: &[&Node]) -> Client {
+    client_of(nodes.iter().map(|node| node.address.clone()).collect())
+}
+
+pub(crate) fn client_of(endpoints: Vec<String>) -> Client {
+    Client::connect(patient(endpoints))
+}
+
+/// A client that soon sends a second attempt of a call that a node does not answer.
+pub(crate) fn hedging_client(nodes: &[&Node]) -> Client {
+    let endpoints = nodes.iter().map(|node| node.address.clone()).collect();
+    Client::connect(ClientConfig { attempt_timeout: SHORT / 2, ..patient(endpoints) })
+}
+
+fn patient(endpoints: Vec<String>) -> ClientConfig {
+    // The second attempt follows after a quarter of the call's timeout at the latest.
+    ClientConfig {
+        endpoints,
+        call_timeout: 4 * HANG,
+        attempt_timeout: HANG,
+        connect_timeout: HANG,
+        keepalive_timeout: HANG,
+        ..ClientConfig::default()
+    }
+}
+
+/// An address where nothing listens.
+pub(crate) fn closed_address() -> String {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    // Bound as long as the test runs, so that nobody else can listen there.
+    std::mem::forget(socket);
+    address
+}
+
+/// What must come, within bounds.
+pub(crate) async fn in_time<T>(wait: impl Future<Output = T>) -> T {
+    tokio::time::timeout(HANG, wait).await.expect("it takes too long")
+}

@@ -1,0 +1,182 @@
+//! The gRPC side of the fake node. On the wire every call is two streams of messages, so one handler serves all.
+
+use std::convert::Infallible;
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future};
+use holdfast_proto::v1;
+use prost::Message;
+use prost::bytes::{Buf as _, BufMut as _, Bytes};
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::http;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status, Streaming};
+use tower::service_fn;
+
+use super::{Replies, Shared};
+
+/// One request as it came in.
+#[derive(Debug, Clone)]
+pub(crate) struct Seen {
+    /// The method, such as `set_state`.
+    pub(crate) call: &'static str,
+    pub(crate) context: Option<v1::WriteContext>,
+    /// Zero if it has none.
+    pub(crate) timeout: Duration,
+    /// The cluster that it was meant for, if it named one.
+    pub(crate) cluster: Option<String>,
+    /// How many requests came before it on its stream.
+    pub(crate) position: usize,
+    message: Bytes,
+}
+
+impl Seen {
+    fn new(path: &str, metadata: &MetadataMap, position: usize, message: Bytes) -> Seen {
+        let text = |name: &str| metadata.get(name).map(|text| text.to_str().unwrap().to_owned());
+        let timeout = text("grpc-timeout").map_or(Duration::ZERO, |text| parse_timeout(&text));
+        let (call, context) = identify(path, &message);
+        Seen { call, context, timeout, cluster: text("holdfast-cluster"), position, message }
+    }
+
+    pub(crate) fn request<M: Message + Default>(&self) -> M {
+        M::decode(self.message.clone()).unwrap()
+    }
+
+    /// The value of a `set_state`.
+    pub(crate) fn value(&self) -> String {
+        String::from_utf8(self.request::<v1::SetStateRequest>().value).unwrap()
+    }
+
+    /// The session and the seq of a write.
+    pub(crate) fn number(&self) -> (u64, u64) {
+        (self.context.unwrap().session_id, self.seq())
+    }
+
+    pub(crate) fn seq(&self) -> u64 {
+        self.context.unwrap().seq
+    }
+
+    pub(crate) fn is_resent(&self) -> bool {
+        self.context.unwrap().resent
+    }
+}
+
+pub(super) fn spawn(node: Arc<Shared>, listener: TcpListener) -> JoinHandle<()> {
+    let accepting = node.clone();
+    let incoming = TcpListenerStream::new(listener).map_ok(move |connection| {
+        connection.set_nodelay(true).unwrap();
+        let handle = connection.as_fd().try_clone_to_owned().unwrap();
+        accepting.connections.lock().unwrap().push(handle.into());
+        connection
+    });
+    let service = service_fn(move |request: http::Request<tonic::body::Body>| {
+        let (node, path) = (node.clone(), request.uri().path().to_owned());
+        let call = service_fn(move |request| serve(node.clone(), path.clone(), request).boxed());
+        async { Ok::<_, Infallible>(tonic::server::Grpc::new(Raw).streaming(call, request).await) }
+    });
+    let server = tonic::transport::Server::builder().serve_with_incoming(service, incoming);
+    tokio::spawn(server.map(Result::unwrap))
+}
+
+async fn serve(
+    node: Arc<Shared>,
+    path: String,
+    request: Request<Streaming<Bytes>>,
+) -> Result<Response<BoxStream<'static, Result<Vec<u8>, Status>>>, Status> {
+    if path == "/holdfast.v1.Pipeline/Exchange" && !node.state().has_pipeline {
+        return Err(Status::unimplemented("calls come by themselves"));
+    }
+    let (metadata, _, messages) = request.into_parts();
+    let messages = messages.filter_map(|message| future::ready(message.ok())).enumerate();
+    let requests = messages.map(move |(nth, message)| Seen::new(&path, &metadata, nth, message));
+    let replies = requests.then(move |seen| reply(node.clone(), seen));
+    let mut replies = replies.flat_map(stream::iter).boxed();
+    // As from a real node, the headers come only with the first response.
+    let first = replies.next().await.transpose()?;
+    Ok(Response::new(stream::iter(first.map(Ok)).chain(replies).boxed()))
+}
+
+async fn reply(node: Arc<Shared>, seen: Seen) -> Replies {
+    if seen.call != "exchange" {
+        return node.reply(&seen).await.unwrap_or_else(|status| vec![Err(status)]);
+    }
+    node.record(&seen);
+    let mut answers = Vec::new();
+    // The last one first: answers find their calls by number.
+    for call in seen.request::<v1::ExchangeRequest>().calls.into_iter().rev() {
+        let piped = Seen::new(&call.method, &MetadataMap::new(), 0, call.message.into());
+        let message = node.reply(&piped).await.unwrap().remove(0).unwrap();
+        answers.push(v1::PipedAnswer { id: call.id, message, ..Default::default() });
+    }
+    vec![Ok(v1::ExchangeResponse { answers }.encode_to_vec())]
+}
+
+/// The method of a path, and the context of its request if that is a write.
+fn identify(path: &str, message: &[u8]) -> (&'static str, Option<v1::WriteContext>) {
+    macro_rules! call {
+        ($kind:ident $path:literal $name:literal $server:ident::$service:ident $module:ident::$client:ident
+            $method:ident($request:ident) -> $response:ident $(, $context:ident)?) => {
+            if path == $path {
+                return (stringify!($method), None$(.or(v1::$request::decode(message).unwrap().$context))?);
+            }
+        };
+    }
+    holdfast_proto::for_each_call!(call);
+    panic!("the API has no call {path}")
+}
+
+/// tonic writes time-outs in the largest number that has eight digits.
+fn parse_timeout(text: &str) -> Duration {
+    let (digits, unit) = text.split_at(text.len() - 1);
+    let value: u64 = digits.parse().unwrap();
+    match unit {
+        "n" => Duration::from_nanos(value),
+        "u" => Duration::from_micros(value),
+        "m" => Duration::from_millis(value),
+        "S" => Duration::from_secs(value),
+        other => panic!("unit {other} of a time-out"),
+    }
+}
+
+/// A codec that passes messages on as bytes.
+struct Raw;
+
+impl Codec for Raw {
+    type Encode = Vec<u8>;
+    type Decode = Bytes;
+    type Encoder = Raw;
+    type Decoder = Raw;
+
+    fn encoder(&mut self) -> Raw {
+        Raw
+    }
+
+    fn decoder(&mut self) -> Raw {
+        Raw
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
