@@ -1,10 +1,11 @@
 """The ``with`` blocks of a lease or a lock, in any flavour.
 
 Invariants:
-- A block begins only while the lease is live, and while no other block can end what it relies on.
+- A block begins only while the lease is live, and while no other block can end the lease or claim
+  that it uses.
 - A block whose lease was lost raises at its end, unless the program has seen the loss or another
   exception is in flight. A lease that the program ended itself is not lost.
-- Cancelling the end of a block stops only the waiting for the cluster's answer.
+- Cancelling the end of a block stops only the wait for the cluster's answer.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ log = logging.getLogger("holdfast")
 
 
 class Blocks:
-    """The blocks of one lease. For any thread."""
+    """The blocks of one lease. Thread-safe."""
 
     def __init__(self, lease: LeaseHolder) -> None:
         self._lease = lease
@@ -37,11 +38,11 @@ class Blocks:
         self._owned: set[int] = set()
 
     def enter(self) -> None:
-        """Begins the block at whose end the lease ends.
+        """Begins the block that ends the lease when it exits.
 
         Raises:
             LeaseLost: the lease has ended.
-            RuntimeError: another block has begun, and would end the lease under this one.
+            RuntimeError: another block has begun, and would end the lease while this one runs.
         """
         own = object()
         try:
@@ -53,13 +54,15 @@ class Blocks:
                 )
             self._lease.user = threading.get_ident()
         except BaseException:
-            # If a signal handler has raised, no end of a block will free the lease.
+            # A signal handler may have raised. The block then never exits, so free the lease here.
             if self._entered.setdefault(None, own) is own:
                 self._lease.give_up()
             raise
 
     def leave(self, *, is_failing: bool) -> Future[None]:
-        """Ends the lease; done when the cluster has answered. ``is_failing`` raises nothing.
+        """Ends the lease. The future is done when the cluster has answered.
+
+        With ``is_failing``, nothing is raised.
 
         Raises:
             LeaseLost: the lease was lost, and the program has not seen that.
@@ -73,7 +76,7 @@ class Blocks:
         """Begins an ``owning`` block: waits in the queue for a change source.
 
         Raises:
-            RuntimeError: another block of this lease has it, and would release it under this one.
+            RuntimeError: another block of this lease owns it and would release it too early.
         """
         if changesource_id in self._owned:
             raise RuntimeError(

@@ -1,4 +1,4 @@
-"""The kinds of calls. ``_wire/calls.py`` has the calls themselves, from the definitions."""
+"""The kinds of calls. The calls themselves are generated into ``_wire/calls.py``."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ class _Rpc(Generic[Req, Res]):
 class Call(_Rpc[Req, Res]):
     """A request that gets one response.
 
-    One with a long request or response goes by itself: calls that shared a stream with it would
-    wait (``pipeline``).
+    A call with a large request or response gets a separate stream, so that it does not delay the
+    calls on the shared one (``pipeline``).
     """
 
 

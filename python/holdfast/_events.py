@@ -156,7 +156,7 @@ class LockChanged:
 
     name: str
     slot: int
-    """From 0 on."""
+    """Counted from 0."""
     lease_id: int | None
     """The lease that holds it; None if it is free."""
     token: int | None
@@ -186,7 +186,7 @@ class Change:
 
 
 def encode_filter(one: WatchFilter) -> watch_pb2.WatchFilter:
-    """A filter as the wire has it."""
+    """Encodes a filter for the wire."""
     if isinstance(one, StateFilter):
         state = watch_pb2.StateFilter(object_id=one.object_id or 0, name_prefix=one.name_prefix)
         return watch_pb2.WatchFilter(state=state)
@@ -208,7 +208,7 @@ def encode_filter(one: WatchFilter) -> watch_pb2.WatchFilter:
 
 
 def decode_change(event: watch_pb2.WatchEvent) -> Change | None:
-    """None for an event of a kind that this release does not know."""
+    """Decodes an event. Returns None for a kind that this release does not know."""
     kind = event.WhichOneof("event")
     read = _EVENTS.get(kind) if kind is not None else None
     return None if read is None else Change(event.revision, read(event))

@@ -1,7 +1,7 @@
-"""What the flavours of client share: everything that does not wait.
+"""The non-blocking code that all flavours of client share.
 
-Operations are written once, as coroutines. A flavour says what a caller gets for one (a result, an
-awaitable, a Deferred), and where the caller's own functions run that it hands to an operation.
+Operations are written once, as coroutines. A flavour decides what the caller gets (a result, an
+awaitable or a Deferred), and where the caller's callbacks run.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _UNCHANGING = (str, bytes, tuple)
 
 
 class Facade(Generic[Core]):
-    """An object of a flavour, over the one that has the coroutines."""
+    """A flavour's wrapper around the core object that has the coroutines."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -64,8 +64,8 @@ def binding(
 ) -> Callable[Concatenate[Any, P], Callable[[], T]]:
     """Returns a function that binds arguments to an operation, to be run on the package's thread.
 
-    It copies the arguments that are lists. So the caller may change a list once its call is handed
-    over, and its generator runs on its own thread.
+    It copies list arguments. So the caller may change a list after the call is handed over, and a
+    generator runs on the caller's thread.
     """
     lists: set[int | str] = set()
     for place, (name, one) in enumerate(inspect.signature(operation).parameters.items()):
@@ -88,7 +88,7 @@ def binding(
 def wrapping(
     make: Callable[Concatenate[Any, P], Core], kind: Callable[[Core], F]
 ) -> Callable[Concatenate[Facade[Any], P], F]:
-    """A function that does not wait as a method that returns the flavour's object."""
+    """Turns a non-blocking function into a method that returns the flavour's object."""
     bind = binding(make)
 
     def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> F:
@@ -99,7 +99,7 @@ def wrapping(
 
 
 def wrapped(operation: task.Make[Core], kind: Callable[[Core], Grant]) -> task.Make[Grant]:
-    """The flavour's object for a grant, made where no signal can come between the two."""
+    """Wraps a grant in the flavour's object on the loop's thread, where no signal can interrupt."""
     user = threading.get_ident()
 
     async def wrap() -> Grant:
@@ -144,7 +144,7 @@ class _Leased(Facade[Core]):
 
 
 def _is_seen_live(holder: lease.LeaseHolder) -> bool:
-    """Whether a lease is live, for the program: it then knows of a loss."""
+    """Whether a lease is live. If not, records that the program has seen the loss."""
     if holder.is_live:
         return True
     holder.is_loss_seen = True
@@ -152,7 +152,7 @@ def _is_seen_live(holder: lease.LeaseHolder) -> bool:
 
 
 class LeaseFacade(_Leased[lease.LeaseHolder]):
-    """What can be asked of a lease without waiting."""
+    """The non-blocking methods of a lease."""
 
     def __init__(self, core: lease.LeaseHolder) -> None:
         super().__init__(core)
@@ -179,7 +179,7 @@ class LeaseFacade(_Leased[lease.LeaseHolder]):
 
 
 class LockFacade(_Leased[locks.HeldLock]):
-    """What can be asked of a lock that is held, without waiting."""
+    """The non-blocking methods of a held lock."""
 
     def __init__(self, core: locks.HeldLock) -> None:
         super().__init__(core)
@@ -196,14 +196,14 @@ class LockFacade(_Leased[locks.HeldLock]):
 
     @property
     def slot(self) -> int:
-        """The slot, from 0 on."""
+        """The slot, counted from 0."""
         return self._core.slot
 
 
 class NamedLockFacade(_Leased[_named_lock.NamedLock]):
-    """What can be asked of a lock object without waiting.
+    """The non-blocking methods of a lock object.
 
-    All but :attr:`name`, :attr:`is_live` and :meth:`check` are about the present grant, and raise
+    All except :attr:`name`, :attr:`is_live` and :meth:`check` refer to the current grant, and raise
     ``RuntimeError`` while the object is not acquired.
     """
 
@@ -228,12 +228,12 @@ class NamedLockFacade(_Leased[_named_lock.NamedLock]):
 
     @property
     def fence(self) -> LockFence:
-        """Proof of the present grant, for writes: ``fence=lock.fence``. Each grant has another."""
+        """Proof of the current grant, for writes: ``fence=lock.fence``. It differs per grant."""
         return self._held.fence
 
     @property
     def slot(self) -> int:
-        """The slot of the present grant, from 0 on."""
+        """The slot of the current grant, counted from 0."""
         return self._held.slot
 
     @property
@@ -254,7 +254,7 @@ class NamedLockFacade(_Leased[_named_lock.NamedLock]):
         held.lease.check()
 
     def on_lost(self, callback: Callable[[Loss], object]) -> None:
-        """Calls back on a separate thread if the present grant is lost before it is released."""
+        """Calls back on a separate thread if the current grant is lost before it is released."""
         holder = self._lease
 
         def call(loss: Loss) -> None:
@@ -265,13 +265,13 @@ class NamedLockFacade(_Leased[_named_lock.NamedLock]):
 
 
 class WatchFacade(Facade[watch.Watch]):
-    """What can be asked of a watch without waiting."""
+    """The non-blocking methods of a watch."""
 
     @property
     def revision(self) -> int:
         """All changes up to this revision have been reported.
 
-        A new watch from the next revision continues where this one stands.
+        A new watch from the next revision continues where this one left off.
         """
         return self._core.revision
 
@@ -281,7 +281,7 @@ class WatchFacade(Facade[watch.Watch]):
 
 
 class ClientFacade:
-    """A client, whatever its flavour.
+    """The base of every flavour of client.
 
     Connects with the first call. The constructor fails only for a wrong type or a deadline of 0; an
     invalid address or credential file is reported by the first call.
@@ -293,7 +293,7 @@ class ClientFacade:
         credential: the path of the credential file for a secured cluster, which is read for each
             new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
-            the only one of the credential file as it is now, else ``default``.
+            the credential file's only namespace (read now), else ``default``.
         deadline: the time-out of a call in seconds, including retries, elections and queueing.
         session_idle: how long the cluster keeps the unused session, in seconds.
 

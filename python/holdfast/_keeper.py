@@ -1,8 +1,7 @@
-"""One timer that looks at the clock for all leases of a process.
+"""One timer that checks the clock for all leases of a process.
 
-A timer stands still while the machine is suspended, so the clock is looked at every 100 ms. One
-timer for each lease would do the same, but 1,000 waiters for a lock would then wake the package's
-thread 10,000 times a second.
+Timers stop while the machine is suspended, so the clock is checked every 100 ms. With one timer per
+lease, 1,000 waiters for a lock would wake the package's thread 10,000 times a second.
 """
 
 from __future__ import annotations
@@ -13,14 +12,14 @@ from typing import Callable, Optional
 from holdfast._engine import loop
 
 LOOK = 0.1
-"""Longest time between two looks at the clock, in seconds."""
+"""Longest time between two checks of the clock, in seconds."""
 
 Look = Callable[[], Optional[float]]
-"""Looks at a lease; returns how long it lasts without a renewal, or None if it has ended."""
+"""Checks a lease; returns how long it lasts without a renewal, or None if it has ended."""
 
 
 def keep(look: Look) -> None:
-    """Looks at a lease from now on, until it has ended. On the package's thread only."""
+    """Checks a lease regularly until it ends. On the package's thread only."""
     pid = os.getpid()
     if pid not in _keepers:
         _keepers[pid] = _Keeper()
@@ -44,7 +43,7 @@ class _Keeper:
     def _look(self) -> None:
         soonest = LOOK
         try:
-            # A copy: a waiter that is told of its loss may open another lease.
+            # Iterate over a copy: a waiter that learns of its loss may open another lease.
             for look in list(self._looks):
                 remaining = look()
                 if remaining is None:

@@ -1,4 +1,4 @@
-"""What a program asks of a lock, and how that goes on the wire."""
+"""The options of a lock request, and their wire encoding."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 Slots = Union[int, "Sequence[str]"]
-"""How many can hold a lock at a time: a number, or a name for each slot."""
+"""How many holders a lock can have at once: a number, or a name for each slot."""
 
 UNLIMITED = 2**63
 """The capacity of a shared lock without a limit."""
@@ -46,7 +46,7 @@ class Request:
     grace: float = 0.0
     wait: float | None = None
     first: bool = False
-    """Whether to wait at the head of the queue, for work that a holder of the lock waits for."""
+    """Whether to wait at the head of the queue. Meant for work that a holder is waiting for."""
 
     def __post_init__(self) -> None:
         arguments.check("name", self.name, "str | bytes")
@@ -73,7 +73,7 @@ class Request:
     def acquire(
         self, namespace: str, lease_id: int, *, first_lease_id: int, only_free: bool
     ) -> locks_pb2.AcquireRequest:
-        """The request to the cluster, in the name of this process."""
+        """Builds the wire request, with this process as the requester."""
         label = _fitted(_program()) if self.label is None else self.label
         request = locks_pb2.AcquireRequest(
             namespace=namespace,
@@ -100,7 +100,7 @@ class Request:
         return request
 
     def check_release(self, refused: Refused) -> None:
-        """Raises ``UPGRADE_PENDING`` if this refusal is of a node that knows no capacities."""
+        """Raises ``UPGRADE_PENDING`` if this refusal comes from a node without capacities."""
         is_about_slots = refused.fields.get("field") == "slots"
         if self._has_units and refused.reason == "OUT_OF_BOUNDS" and is_about_slots:
             message = "shared and weighted locks need a newer release on all nodes; upgrade them"

@@ -2,8 +2,8 @@
 
 Invariants:
 - The object has at most one grant, and at most one caller in the cluster's queue. Its other callers
-  wait here, first come, first served.
-- A turn lasts until the program releases it, also if the grant is lost meanwhile. So the blocks of
+  wait locally, in order of arrival.
+- A turn lasts until the program releases it, even if the grant is lost meanwhile. So the blocks of
   one object never overlap.
 - A forked child starts with an empty queue, and never frees its parent's grant.
 """
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class NamedLock:
-    """See the module. For any thread."""
+    """A reusable lock object. Thread-safe."""
 
     def __init__(self, locks: Locks, request: Request) -> None:
         self._locks = locks
@@ -58,7 +58,7 @@ class NamedLock:
         return timeout
 
     def acquire(self, seconds: float | None) -> task.Make[Turn]:
-        """The operation that waits for this object and then for the lock, for so long in all.
+        """Returns an operation that waits for this object, then for the lock, within ``seconds``.
 
         Raises:
             LockTaken: one of them was not free within this time.
@@ -68,7 +68,9 @@ class NamedLock:
         return lambda: self._locks.unless_closed(name, self._acquire(seconds, user), Turn.give_up)
 
     def release(self, turn: Turn | None, *, is_failing: bool = False) -> Future[None]:
-        """Ends a turn at once; done when the cluster has answered. ``is_failing`` raises nothing.
+        """Ends a turn at once. The future is done when the cluster has answered.
+
+        With ``is_failing``, nothing is raised.
 
         Raises:
             RuntimeError: the turn is already over.
@@ -92,7 +94,7 @@ class NamedLock:
                 raise LockTaken(self.request.name)
             last = self.turn
             if last is not None and not last.is_inherited:
-                # Otherwise a call that does not wait could find this object's last grant.
+                # Otherwise a non-blocking call could find the lock still held by the last turn.
                 with contextlib.suppress(LeaseLost):
                     await last.freed()
             held = await self._locks.hold_as(replace(self.request, wait=until - boottime.now()))
@@ -119,7 +121,7 @@ class Turn:
         return self._queue.pid != os.getpid()
 
     def give_up(self) -> bool:
-        """Ends it without waiting, if it is not over; returns whether the lock was still held."""
+        """Ends the turn without waiting. Returns whether the lock was still held."""
         was_live = self.held.lease.give_up()
         if not self.is_inherited:
             task.spawn(self._pass_on)
@@ -138,7 +140,7 @@ class Turn:
         except LeaseLost:
             raise
         except HoldfastError:
-            pass  # The lease has logged it, and expires. The turn was protected to its end.
+            pass  # The lease has logged the error and will expire. The whole turn was protected.
 
     async def _pass_on(self) -> None:
         self.is_over = True

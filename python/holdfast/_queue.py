@@ -1,7 +1,7 @@
-"""Waiting in the queue under a lease, for a change source or a lock.
+"""Waits in the queue for a change source or a lock, under a lease.
 
-The cluster pushes the grant as a change. Asking again keeps the place, so a waiter asks again
-whenever its watch may have missed something.
+The cluster pushes the grant as a change. A repeated request keeps its place in the queue, so a
+waiter repeats it whenever its watch may have missed something.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ log = logging.getLogger("holdfast")
 T = TypeVar("T")
 
 _PROGRESS_MAX = 5.0
-"""Longest time between two signs of life of a waiter's watch, in seconds."""
+"""Longest time between two progress messages on a waiter's watch, in seconds."""
 
 
 async def wait_in_queue(
@@ -37,13 +37,13 @@ async def wait_in_queue(
     *,
     asked_after: int | None = None,
 ) -> T:
-    """Waits for a grant, also while the cluster does not answer.
+    """Waits for a grant, even while the cluster does not answer.
 
     Args:
         lease: the lease that waits.
-        what: shows the grant.
+        what: a filter that matches the grant.
         ask: asks for the grant; None if the lease now waits in the queue.
-        grant_in: the grant that a change shows; None if it shows none to this lease.
+        grant_in: extracts this lease's grant from a change, or returns None.
         asked_after: if the lease is already in the queue, a revision before it asked.
 
     Raises:
@@ -52,7 +52,7 @@ async def wait_in_queue(
     progress = min(max(lease.lease.ttl / 3, PROGRESS_SECONDS), _PROGRESS_MAX)
 
     async def watch_from(revision: int | None) -> T:
-        # Before asking, so that no grant is missed.
+        # Open the watch before asking, so that no grant is missed.
         watch = await Watch.open(lease.context, [what], revision, progress)
         try:
             granted = await ask() if revision is None else None
@@ -80,4 +80,4 @@ async def _next(watch: Watch) -> Event:
         try:
             return (await watch.next()).event
         except Unavailable:
-            continue  # It goes on as soon as there is a node; the lease says for how long.
+            continue  # The watch resumes once a node answers. The lease limits the wait.

@@ -55,7 +55,7 @@ Made = Union[bytes, "Awaitable[bytes]"]
 def awaitable(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Facade[Any], P], Coroutine[Any, Any, T]]:
-    """An operation as a coroutine of asyncio."""
+    """Turns an operation into an asyncio coroutine method."""
     bind = binding(operation)
 
     async def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -66,7 +66,7 @@ def awaitable(
 
 
 async def _or_undone(operation: task.Work[T], undo: Callable[[T], object]) -> T:
-    """The result of an operation, which is undone if this is cancelled."""
+    """Awaits an operation, and undoes its result if the wait is cancelled."""
     future = task.start(operation, undo)
     try:
         return await asyncio.wrap_future(future)
@@ -78,7 +78,7 @@ async def _or_undone(operation: task.Work[T], undo: Callable[[T], object]) -> T:
 def _holding(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, locks.HeldLock]],
 ) -> Callable[Concatenate[Facade[Any], P], Coroutine[Any, Any, HeldLock]]:
-    """As :func:`awaitable`, for a grant: it is given back if the call is cancelled."""
+    """As :func:`awaitable`, for a grant, which is released if the call is cancelled."""
     bind = binding(operation)
 
     async def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> HeldLock:
@@ -97,7 +97,7 @@ async def _lost(holder: lease.LeaseHolder) -> Loss:
 
 
 class _UnderWay:
-    """An operation that goes on whether or not it is awaited."""
+    """An operation that continues whether or not it is awaited."""
 
     def __init__(self, future: Future[None]) -> None:
         self._future = future
@@ -107,7 +107,7 @@ class _UnderWay:
 
 
 def _on_this_loop(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, Any, bytes]]:
-    """A function of the program, to be called from the engine: it runs on this event loop."""
+    """Wraps a user's function so that the engine can call it on this event loop."""
     loop = asyncio.get_running_loop()
 
     async def run(arguments: tuple[Any, ...]) -> bytes:
@@ -244,7 +244,8 @@ class LeaseHolder(LeaseFacade):
         """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
 
         Raises:
-            LeaseLost: the lease was lost before or during the call; or in the block, unseen.
+            LeaseLost: the lease was lost before or during the call, or in the block without the
+                program noticing.
             RuntimeError: another block of this lease owns it or waits for it.
         """
         fence = await _or_undone(self._blocks.own(changesource_id), self._blocks.disown)
@@ -328,7 +329,7 @@ class NamedLock(NamedLockFacade):
         return self._core.held is not None
 
     async def lost(self) -> Loss:
-        """Waits until the present grant ends, and returns why."""
+        """Waits until the current grant ends, and returns why."""
         return await _lost(self._lease)
 
     async def __aenter__(self) -> NamedLock:
@@ -435,7 +436,7 @@ class Client(ClientFacade):
         ``LeaseLost``. Call it when all writes have returned. A later call connects again.
 
         Raises:
-            Unavailable: no node answered; all these then expire by themselves.
+            Unavailable: no node answered; the locks, leases and session then expire.
         """
         await asyncio.wrap_future(self._close())
 
@@ -443,6 +444,6 @@ class Client(ClientFacade):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        # Where no node answers the session lapses by itself.
+        # If no node answers, the session expires.
         with contextlib.suppress(Unavailable):
             await asyncio.wrap_future(self._close(CLOSE_SECONDS))

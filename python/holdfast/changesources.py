@@ -63,7 +63,7 @@ class LockFence:
 
 
 AnyFence = Union[Fence, LockFence]
-"""What a write can carry."""
+"""Any fence that a write can carry."""
 
 
 @dataclass(frozen=True)

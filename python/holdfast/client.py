@@ -45,7 +45,7 @@ T = TypeVar("T")
 def blocking(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Facade[Any], P], T]:
-    """An operation as a method that waits for it."""
+    """Turns an operation into a blocking method."""
     bind = binding(operation)
 
     def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -58,7 +58,7 @@ def blocking(
 def _holding(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, locks.HeldLock]],
 ) -> Callable[Concatenate[Facade[Any], P], HeldLock]:
-    """As :func:`blocking`, for a grant: it is given back if this thread is interrupted."""
+    """As :func:`blocking`, for a grant, which is released if this thread is interrupted."""
     bind = binding(operation)
 
     def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> HeldLock:
@@ -193,7 +193,8 @@ class LeaseHolder(LeaseFacade):
         """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
 
         Raises:
-            LeaseLost: the lease was lost before or during the call; or in the block, unseen.
+            LeaseLost: the lease was lost before or during the call, or in the block without the
+                program noticing.
             RuntimeError: another block of this lease owns it or waits for it.
         """
         fence = waiting.run(partial(self._blocks.own, changesource_id), self._blocks.disown)
@@ -282,7 +283,7 @@ class NamedLock(NamedLockFacade):
         return self._core.held is not None
 
     def wait_lost(self, seconds: float | None = None) -> Loss | None:
-        """Waits until the present grant ends and returns why, or None after ``seconds``."""
+        """Waits until the current grant ends and returns why, or None after ``seconds``."""
         return waiting.run(partial(self._lease.wait_lost, seconds))
 
     def __enter__(self) -> NamedLock:
@@ -347,7 +348,7 @@ class Client(ClientFacade):
         credential: the path of the credential file for a secured cluster, which is read for each
             new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
-            the only one of the credential file as it is now, else ``default``.
+            the credential file's only namespace (read now), else ``default``.
         deadline: the time-out of a call in seconds, including retries, elections and queueing.
         session_idle: how long the cluster keeps the unused session, in seconds.
     """
@@ -414,7 +415,7 @@ class Client(ClientFacade):
         ``LeaseLost``. Call it when all writes have returned. A later call connects again.
 
         Raises:
-            Unavailable: no node answered; all these then expire by themselves.
+            Unavailable: no node answered; the locks, leases and session then expire.
         """
         waiting.finish(self._close())
 
@@ -422,6 +423,6 @@ class Client(ClientFacade):
         return self
 
     def __exit__(self, *_: object) -> None:
-        # Where no node answers the session lapses by itself.
+        # If no node answers, the session expires.
         with contextlib.suppress(Unavailable):
             waiting.finish(self._close(CLOSE_SECONDS))

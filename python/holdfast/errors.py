@@ -89,14 +89,14 @@ class Header:
 
 @dataclass(frozen=True)
 class Attempt:
-    """What happened to the last copy of a call at one endpoint."""
+    """The outcome of a call's last attempt at one endpoint."""
 
     endpoint: str
     """The address of the endpoint, as ``host:port``."""
     reason: str | None
     """The reason given by the node, such as ``NO_LEADER``; None if it did not answer."""
     message: str
-    """A message for people."""
+    """A human-readable message."""
 
 
 @dataclass(frozen=True)
@@ -143,7 +143,7 @@ class HoldfastError(Exception):
 
     @property
     def is_session_gone(self) -> bool:
-        """Whether the cluster said that it does not, or no longer, know the session."""
+        """Whether the cluster reported the session as unknown or expired."""
         return self.reason in ("SESSION_EXPIRED", "UNKNOWN_SESSION")
 
 
@@ -224,10 +224,10 @@ class Refused(HoldfastError):
 class AccessDenied(Refused):
     """The client and the cluster do not accept each other, or the call is not allowed.
 
-    The same client works again when its credential file is right. ``reason`` is one of:
+    The same client works again when its credential file is fixed. ``reason`` is one of:
 
     - ``BAD_CREDENTIAL``: the file is missing or malformed;
-    - ``UNTRUSTED``: the nodes have another CA than the file, or are not secured;
+    - ``UNTRUSTED``: the nodes use a different CA than the file, or are not secured;
     - ``TLS_REQUIRED``: the cluster is secured, and the client has no credential;
     - ``UNAUTHENTICATED``: the cluster does not know the credential, or has removed it;
     - ``FORBIDDEN``: the credential does not allow this call, namespace, lease or upload.
@@ -274,7 +274,7 @@ class SessionExpired(Refused):
 
 
 class OtherCluster(Refused):
-    """The call belongs to another cluster than the client's; nothing was done.
+    """The call belongs to a cluster other than the client's; nothing was done.
 
     Usually a new cluster has replaced the old one at the same addresses, and the call contains an
     id or a lease of the old one. Look up the ids by name again, and continue with the same client.

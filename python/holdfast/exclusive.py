@@ -1,16 +1,17 @@
-"""Creating a value with a callback that only one caller in the cluster runs at a time.
+"""Creates a value with a callback that only one caller in the cluster runs at a time.
 
-The model: a caller asks for the right to create. It is told the value, or has the right, or waits
-in the queue; then it watches the key, and is told the value when there is one, or that it is its
-turn. The holder of the right runs the callback, renews the right meanwhile, and writes what the
-callback made under the right's token. If it dies, the cluster gives the right to the next waiter.
+A caller asks for the right to create. It gets the existing value, the right, or a place in the
+queue. A queued caller watches the key until the value appears or its turn comes. The holder of the
+right renews it while the callback runs, then writes the result with the right's token. If the
+holder dies, the cluster gives the right to the next waiter.
 
 Invariants:
-- The callback runs only with the right, which is counted as a lease is (``life``): from before the
-  first transmission of the call that gave it, less a margin. The callback can ask whether it holds.
-- What the callback made is written only if the right is still this caller's when the write is
-  applied: that is for the cluster to decide, not for a clock.
-- A caller that goes away gives up its place, unless it dies: then its time runs out.
+- The callback runs only with the right. The right is timed like a lease (``life``): from just
+  before the granting call was first sent, less a margin. The callback can check that it is still
+  held.
+- The result is written only if the caller still has the right when the write is applied. The
+  cluster decides that, not a clock.
+- A caller that leaves gives up its place. If it dies, its place expires.
 """
 
 from __future__ import annotations
@@ -42,9 +43,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("holdfast")
 
 _WAIT_MIN = 0.01
-"""Shortest wait that the cluster takes, in seconds."""
+"""Shortest wait that the cluster accepts, in seconds."""
 _WAIT_MAX = 3600.0
-"""Longest wait that the cluster takes, in seconds."""
+"""Longest wait that the cluster accepts, in seconds."""
 
 
 class Creator:
@@ -65,7 +66,7 @@ class Creator:
 
 @dataclass(frozen=True)
 class Found:
-    """The value that there is."""
+    """An existing value."""
 
     value: bytes
     mod_revision: int
@@ -83,20 +84,20 @@ class _Waiting:
     token: int
 
 
-# How a caller stands; None: it neither waits nor has the right, and there is no value (any more).
+# A caller's status. None: it is not waiting, does not have the right, and no value exists.
 _Told = Union[Found, _Creating, _Waiting, None]
 
 
 @dataclass(frozen=True)
 class Key:
-    """A key, and the client to make calls about it with, to the key's cluster alone."""
+    """A key, with a client that is bound to the key's cluster."""
 
     context: Context
     object_id: int
     name: str
 
     def at_most(self, seconds: float) -> Key:
-        """The same with no more time for a call than this."""
+        """Returns a copy whose time-out is at most ``seconds``."""
         return Key(self.context.at_most(seconds), self.object_id, self.name)
 
     async def ask(self, ttl: float, wait: float) -> _Told:
@@ -112,7 +113,7 @@ class Key:
         return _told(response)
 
     async def keep(self, token: int) -> _Told:
-        """Renews the right, or asks how a caller stands that waits."""
+        """Renews the right, or returns the status of a waiting caller."""
         request = state_pb2.KeepCreatingRequest(
             namespace=self.context.namespace,
             object_id=self.object_id,
@@ -126,7 +127,7 @@ class Key:
         return _told(response)
 
     async def abandon(self, token: int) -> None:
-        """Gives up the right, or the place in the queue; left alone, it runs out."""
+        """Gives up the right or the place in the queue. If that fails, it expires."""
         request = state_pb2.AbandonCreatingRequest(
             namespace=self.context.namespace,
             object_id=self.object_id,
@@ -140,7 +141,7 @@ class Key:
 
 
 class Tenure:
-    """The time of a creator."""
+    """Holds and renews a creator's right."""
 
     def __init__(self, key: Key, token: int, ttl: float, life: Life, began: float) -> None:
         self._key = key
@@ -150,14 +151,14 @@ class Tenure:
         self._renewals = task.spawn(self._renew(began))
 
     def end(self) -> None:
-        """It is over, and there is nothing to give up."""
+        """Stops renewing, without notifying the cluster."""
         self._life.end(Loss.CLOSED)
         self._renewals.cancel()
 
     async def give_up(self) -> None:
-        """Lets the next waiter have the right.
+        """Passes the right to the next waiter.
 
-        Here and not behind the caller's back: a program may end with this.
+        This does not run in the background, because the program may exit right afterwards.
         """
         self.end()
         await self._key.at_most(self._ttl).abandon(self.creator.token)
@@ -180,7 +181,7 @@ class Tenure:
                 self._life.end(Loss.ENDED)
                 return
             ttl = min(told.ttl, self._ttl)
-            # The clock first: an answer that comes too late revives nothing.
+            # `extend` checks the clock first, so a late answer cannot revive the right.
             if not self._life.extend(began + counted(ttl)):
                 return
             pausing = ttl / 3
@@ -214,14 +215,14 @@ class _Caller:
         self._key = key
         self._ttl = ttl
         self._deadline = deadline
-        # Its place in the queue, to be given up if it goes away.
+        # Its place in the queue, to give up when it leaves.
         self._token: int | None = None
         self._watch: Watch | None = None
 
     async def wait_in_queue(self, *, is_waiting: bool) -> Found | Tenure | None:
-        """The value or the right; None if there was neither for too long.
+        """Returns the value or the right, or None at the deadline.
 
-        A caller that does not wait asks once, with the time of any other call.
+        A caller that does not wait asks once, with the normal time-out of a call.
         """
         must_ask = not is_waiting
         while must_ask or not self._deadline.has_passed():
@@ -241,14 +242,14 @@ class _Caller:
             if isinstance(told, _Creating):
                 ttl = min(told.ttl, self._ttl)
                 life = Life(began + counted(ttl))
-                # An answer that came too late for that is asked for again.
+                # If the right expired before the answer arrived, ask again.
                 if life.loss() is None:
                     self._token = None
                     return Tenure(self._key, told.token, ttl, life, began)
             elif not is_waiting:
                 break
             elif self._watch is None:
-                # From here on nothing is missed, once it has been asked again how it stands.
+                # Open the watch and then ask again, so that no change is missed.
                 filters = [StateFilter(self._key.object_id, self._key.name)]
                 self._watch = await Watch.open(key.context, filters, None)
             else:
@@ -259,14 +260,14 @@ class _Caller:
         return None
 
     def leave(self) -> None:
-        """Gives up what there is to give up, in the background."""
+        """Closes the watch, and gives up the place in the queue in the background."""
         if self._watch is not None:
             self._watch.close()
         if self._token is not None:
             task.spawn(self._key.abandon(self._token))
 
     async def _wait_for_news(self, watch: Watch, token: int) -> Found | None:
-        """The value, once there is one; None when the caller may stand otherwise than before."""
+        """Waits for the value. Returns None if the caller's status may have changed."""
         news = task.start(self._news(watch, token))
         try:
             return await task.within(self._deadline.remaining(), news)
@@ -281,9 +282,9 @@ class _Caller:
             try:
                 change = await watch.next()
             except Unavailable:
-                continue  # It goes on as soon as there is a node; the deadline says for how long.
+                continue  # The watch resumes once a node answers. The deadline limits the wait.
             event = change.event
-            # The filter passes every name that begins with ours.
+            # The filter matches every name that begins with ours.
             if isinstance(event, StatePut) and event.name == self._key.name:
                 return Found(event.value, change.revision, change.revision)
             if (

@@ -1,20 +1,20 @@
-"""The secret of one running installation, by which the cluster tells a restart from a rival.
+"""The secret that lets the cluster tell a restarted installation from a rival one.
 
-A master that restarts gets its name's lease at once, because it shows the secret of the lease that
-still runs; another installation with the same name has to wait. So two living programs must never
-hold the same secret, also not after somebody copied a directory or started a second program in it.
+A restarted master gets its name's lease at once, because it presents the secret of the live lease.
+Another installation with the same name must wait. So two running programs must never hold the same
+secret, even if a directory was copied or a second program was started in it.
 
-The secret file records where it was made: machine id, device and inode. Its user holds an exclusive
-lock (``flock(2)``) on it for life. A file that is locked by another, or that finds itself somewhere
-else than it was made, gives a new secret. A child process that was forked has its parent's secret
-in memory, but gives up the lock at once: the lock is the parent's alone.
+The secret file records where it was created: machine id, device and inode. A program holds an
+exclusive lock (``flock(2)``) on it while it runs. If the file is already locked, or is not where it
+was created, the program gets a new secret. A forked child has its parent's secret in memory, but
+gives up the lock at once.
 
-The file is text, for people who wonder what it is, and the same as the Rust client's: magic and
-version, four fields, and a checksum over what comes before it. It is never changed in place: a new
-one is written aside, locked, synced and renamed over the old one.
+The file is human-readable text in the Rust client's format: magic and version, four fields, and a
+checksum of all that. It is never changed in place: a temporary file is written, locked, synced and
+renamed over it.
 
-It does not notice two machines that share machine id, device number and inode number, as a virtual
-machine and its running clone do: give a clone its own ``/etc/machine-id``.
+Two machines with the same machine id, device and inode, such as a virtual machine and its running
+clone, cannot be told apart. Give a clone its own ``/etc/machine-id``.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
 
 SECRET_BYTES = 32
 _FILE_BYTES_MAX = 4096
-"""Longest file that is read, in bytes; a sound one has about 250."""
+"""Longest file that is read, in bytes; a valid one has about 250."""
 _TRIES_MAX = 16
-"""How often a file that is replaced under our hands is looked at again."""
+"""Most attempts to open a file that other programs keep replacing."""
 _MAGIC = "holdfast-instance 1"
 
 
@@ -120,7 +120,7 @@ class Instance:
 
 def from_file_on(path: str, machine: str) -> Instance:
     """As :meth:`Instance.from_file`, on the machine with this id."""
-    # It may be replaced, which must never happen to a device or a pipe.
+    # The file may get replaced, which must never happen to a device or a pipe.
     if os.path.exists(path) and not os.path.isfile(path):
         raise OSError(f"{path} is not a regular file")
     for _ in range(_TRIES_MAX):
@@ -151,7 +151,7 @@ def from_file_on(path: str, machine: str) -> Instance:
 
 
 class _Lock:
-    """An open file with an exclusive lock on it, which ends with it."""
+    """An open file with an exclusive lock, which is released with this object."""
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
@@ -173,8 +173,8 @@ class _Lock:
             os.close(descriptor)
 
 
-# `flock` belongs to the open file, which a forked child shares: without this the child would hold
-# the lock after its parent has died, and the parent's successor would not get it.
+# `flock` belongs to the open file, which a forked child shares. The child closes these files, or it
+# would keep the lock after its parent died and block the parent's successor.
 _locks: weakref.WeakSet[_Lock] = weakref.WeakSet()
 
 
@@ -189,7 +189,7 @@ if sys.platform != "win32":
 
 @dataclass(frozen=True)
 class _Place:
-    """Where a file is; differs from any copy of it."""
+    """The location of a file, which differs for every copy of it."""
 
     machine: str
     device: int
@@ -224,7 +224,7 @@ def _format(place: _Place, secret: bytes) -> bytes:
 
 
 def parse(content: bytes) -> tuple[_Place, bytes] | None:
-    """None if the content is not exactly what is written."""
+    """Parses a secret file. Returns None unless it has exactly the expected format."""
     try:
         magic, machine, device, inode, secret, *_ = content.decode().split("\n")
         fields = dict(line.split(" ", 1) for line in (machine, device, inode, secret))
@@ -257,7 +257,7 @@ def _removed_on_failure(path: str) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        # What is left behind does no harm, and the first error is the one to tell.
+        # A leftover file is harmless, and the original error matters more.
         with contextlib.suppress(OSError):
             os.remove(path)
         raise
@@ -274,8 +274,8 @@ def _sync_directory(path: str) -> None:
 def _machine_id() -> str:
     """Identifies this machine.
 
-    Without a machine id (see ``machine-id(5)``) this boot has to do, and without that this very
-    moment: a secret that cannot be placed is never used again.
+    Without a machine id (see ``machine-id(5)``), the boot id is used. Without that, a random id
+    ensures that the secret is never reused.
     """
     for path in ("/etc/machine-id", "/proc/sys/kernel/random/boot_id"):
         with contextlib.suppress(OSError), open(path, encoding="ascii") as file:

@@ -1,25 +1,23 @@
 """A lease that renews itself, and reports its loss in time.
 
-The cluster gives a master's change sources to another one when its lease has run out by the
-cluster's clock. The holder must have stopped by then, also if it was cut off, suspended or stopped
-by a signal meanwhile. So it counts the lease by itself, and earlier:
-
-- from *before the first transmission* of the renewal that succeeded, on CLOCK_BOOTTIME,
-- less a margin of 1 % and 10 ms, for clocks that run at different speeds,
-- and for a lease with a grace also from its connection's last sign of life (``attach``).
+When a master's lease expires by the cluster's clock, its change sources go to another master. The
+holder must have stopped by then, even if it was partitioned, suspended or stopped by a signal. So
+it times the lease itself, with an earlier deadline:
+- It counts on CLOCK_BOOTTIME, from *before the first transmission* of the last successful renewal.
+- It subtracts a margin of 1 % plus 10 ms for clock drift.
+- With a grace, it also counts from the last answer on its connection (``attach``).
 
 Invariants:
-- Once the clock has reached the end so counted the lease is lost for good: the first to check (a
-  caller, the renewals, a reply that comes in) compares the clock before anything else, and the loss
-  is never taken back. A late reply revives nothing.
+- Once the clock reaches that deadline, the lease is lost for good. Callers, renewals and reply
+  handlers all check the clock first, so a late reply cannot revive it.
 - No renewal is sent for a lease that was reported lost.
-- :attr:`LeaseHolder.is_live` is exact. Callbacks learn of the loss from a timer, which stands
-  still while the machine is suspended and may be late on a busy one: it looks at the clock at least
-  every 100 ms. Whatever must not happen without the lease is to check first.
-- A lease is its process's: in a child that was forked it counts as lost.
-- A lease is its cluster's: when the client changes over to another one, it is lost.
-- A lease is marked lost before the cluster is asked to end it. Once it is marked, that request goes
-  on, whichever caller is interrupted or cancelled.
+- :attr:`LeaseHolder.is_live` is exact. Callbacks rely on a timer that checks the clock at least
+  every 100 ms, but stops during suspend and may be late on a busy machine. So check the lease
+  before any action that needs it.
+- A lease belongs to one process. In a forked child it counts as lost.
+- A lease belongs to one cluster. It is lost when the client switches to another.
+- A lease is marked lost before the cluster is asked to end it. That request then continues even if
+  a caller is interrupted or cancelled.
 """
 
 from __future__ import annotations
@@ -66,7 +64,8 @@ __all__ = ["LeaseHolder", "Loss"]
 log = logging.getLogger("holdfast")
 
 _TTL_MIN = 0.5
-"""Shortest ttl that the cluster grants, in seconds; it refuses shorter ones, and must see them."""
+"""Shortest ttl that the cluster grants, in seconds. A request for a shorter one gets this long to
+be refused."""
 T = TypeVar("T")
 
 
@@ -88,21 +87,21 @@ class LeaseHolder:
     ) -> None:
         self._context = context
         self.renewer = renewer
-        """The same cluster through a session for leases alone, so that renewals never queue
-        behind the program's writes."""
+        """The same cluster, with a separate session for leases, so that renewals never queue behind
+        the program's writes."""
         self.lease = lease
         self.grace = grace
-        """0.0: none."""
+        """In seconds; 0.0 for no grace."""
         self.life = life
         self.instance: Instance | None = None
-        """The master's. It stays locked while the lease is held: another process with the
+        """The master's instance. It stays locked while the lease is held: another process with the
         secret could end this lease, and this holder would not notice until its next renewal."""
         self._span = Span.FULL
         self._asked: task.Signal[bool] = task.Signal()
         self.renewals = Renewals()
         """The renewals that succeeded."""
         self.subject = f"lease {lease.id}"
-        """What messages call it."""
+        """The lease's name in messages."""
         self.released: dict[int, Fence] = {}
         """The last claim on each change source that :meth:`release` has ended."""
         self.is_loss_seen = False
@@ -112,7 +111,7 @@ class LeaseHolder:
         self.user: int | None = None
         """The id of the program's thread that got the lease, or entered its block."""
         self._pid = os.getpid()
-        # `__del__` runs after the exit has freed the lease, and may then end it without an error.
+        # Lets `__del__`, which runs after the exit has freed the lease, close it without an error.
         self._is_ended_by_exit = False
         self._period = math.inf
         # When the lease was asked for; None once its renewals have started.
@@ -165,7 +164,7 @@ class LeaseHolder:
         *,
         ends_with_client: bool = False,
     ) -> LeaseHolder:
-        """As :meth:`open`, for whichever lease a call opens."""
+        """As :meth:`open`, for the lease that ``ask`` opens."""
         own = replace(context, engine=context.engine.for_leases)
         deadline = context.deadline()
         doubt: OutcomeUnknown | None = None
@@ -199,11 +198,11 @@ class LeaseHolder:
         ttl: float,
         grace: float,
     ) -> LeaseHolder | None:
-        # First, so that the lease is not counted from before there was a session.
+        # Get the session first, so that opening it does not use up the ttl.
         session = await own.engine.runtime.sessions.current(deadline)
         context, own = context.of(session.cluster), own.of(session.cluster)
         began = boottime.now()
-        # An answer that takes longer is of no use.
+        # A later answer would be useless.
         lease = await ask(own.at_most(min(deadline.remaining(), max(ttl, _TTL_MIN))))
         life = Life(began + counted(min(lease.ttl, ttl)))
         if life.loss() is not None:
@@ -235,12 +234,12 @@ class LeaseHolder:
 
     @property
     def context(self) -> Context:
-        """The client, with no more time for a call than the lease has left."""
+        """The client, with its time-out capped at the lease's remaining time."""
         return self._context.at_most(self.life.remaining())
 
     async def lost(self, seconds: float | None = None) -> Loss | None:
         """Waits until the lease is lost and returns why, or None after ``seconds``."""
-        # A forked child does not have the thread that tells.
+        # Check first: a forked child does not have the thread that signals the loss.
         return self.life.loss() or await self.life.lost.wait(seconds)
 
     async def wait_lost(self, seconds: float | None = None) -> Loss | None:
@@ -340,7 +339,7 @@ class LeaseHolder:
         return self.closing()()
 
     def closing(self) -> task.Make[int]:
-        """Ends the lease at once; returns the operation that waits as :meth:`close`."""
+        """Ends the lease at once. Returns an operation that waits like :meth:`close`."""
         was_live = self.give_up()
 
         async def closed() -> int:
@@ -356,23 +355,23 @@ class LeaseHolder:
         """As :meth:`close`, in the background; returns whether the lease was still live."""
         if not self.is_live:
             return False
-        # First, for callbacks that the end starts.
+        # Set this first: callbacks triggered by the end read it.
         self.is_given_up = True
         self.life.end(Loss.CLOSED)
         self.is_given_up = self.life.loss() == Loss.CLOSED
         return self.is_given_up
 
     async def freed(self) -> int:
-        """Waits for the cluster's answer to the end of a closed lease; as :meth:`close`."""
+        """Waits for the cluster to free a closed lease. Returns and raises as :meth:`close`."""
         return await wait(task.follow(self._start_freeing()))
 
     def renew_every(self, seconds: float) -> None:
-        """Renews at once, and then at least this often, so that more of the ttl is always left."""
+        """Renews now and then at least this often, so that more of the ttl always remains."""
         self._period = seconds
         self._asked.tell(True)
 
     def renew_for(self, span: Span) -> None:
-        """What it is renewed for from here on; renews at once if that is something else."""
+        """Sets the span of future renewals, and renews at once if it changed."""
         if self._span != span:
             self._span = span
             self._asked.tell(True)
@@ -386,7 +385,7 @@ class LeaseHolder:
             task.spawn(attach.keep(self))
 
     def _look(self) -> float | None:
-        """Compares the clock, and starts the renewals: most locks are released before the first."""
+        """Checks the clock. Starts renewals lazily, because most locks never need one."""
         if not self.is_live:
             return None
         began = self._began
@@ -409,7 +408,7 @@ class LeaseHolder:
         if is_exit and self.is_live:
             daemons = set(threading.enumerate()) - {threading.main_thread()}
             if self.user is not None and self.user in (one.ident for one in daemons):
-                return  # A daemon thread works on until the process is gone, so the lease expires.
+                return  # A daemon thread runs until the process ends, so let the lease expire.
             # Daemon threads that wait for a loss might change the exit code.
             self.life.lost = task.Signal()
             self._is_ended_by_exit = True
@@ -419,7 +418,7 @@ class LeaseHolder:
 
     def _start_freeing(self) -> Future[int]:
         if self._freeing is None:
-            # Not at once: the garbage collector may end a block in the middle of other work.
+            # Defer this: the garbage collector may end a block in the middle of other work.
             self._freeing = task.hand_over(self._free())
         return self._freeing
 
@@ -447,7 +446,7 @@ class LeaseHolder:
             await task.first(renewing, told)
             asked.forget(told)
             if not renewing.done():
-                # What is on its way asks for another time; the next answer makes it stale.
+                # The renewal in flight is for the wrong span. The next answer supersedes it.
                 renewing.cancel()
                 pausing = 0.0
                 continue
@@ -462,16 +461,16 @@ class LeaseHolder:
             pausing = min(ttl / 3, self._period)
 
     def _begin_renewal(self) -> tuple[task.Signal[bool], Span]:
-        # In this order, as `renew_for` does it in the other: what it asks for is either seen here,
-        # or told by the new signal.
+        # `renew_for` uses the opposite order, so its request is either seen here or fires the new
+        # signal.
         if self._asked.told:
             self._asked = task.Signal()
         return self._asked, self._span
 
     async def _pause_until(self, moment: float) -> bool:
-        """Waits until a moment on CLOCK_BOOTTIME, or until a renewal is asked for.
+        """Waits until a moment on CLOCK_BOOTTIME, or until a renewal is requested.
 
-        Returns whether the lease lives.
+        Returns whether the lease is live.
         """
         while self.is_live and not self._asked.told:
             left = moment - boottime.now()
@@ -481,9 +480,9 @@ class LeaseHolder:
         return self.is_live
 
     async def _renew(self, span: Span) -> float | None:
-        """Renews the lease, and counts from before that was sent; for how many seconds it lives.
+        """Renews the lease, counting from before the request. Returns the ttl in seconds.
 
-        None if it was lost before an answer.
+        Returns None if the lease was lost before the answer arrived.
         """
         began = boottime.now()
         lasts = self._lasts(span)
@@ -493,7 +492,7 @@ class LeaseHolder:
         try:
             renewal = await masters.keep_alive(self.lease.id, within_grace=span == Span.GRACE)
         except LeaseLost:
-            # The clock first: a reply that comes too late must not be looked at.
+            # `end` checks the clock first, so a late reply is ignored.
             self.life.end(Loss.ENDED)
             return None
         except HoldfastError:
@@ -507,7 +506,7 @@ class LeaseHolder:
         return ttl
 
     def _lasts(self, span: Span) -> float:
-        """How long the lease lives from a renewal of this kind, in seconds."""
+        """How long the lease lasts after a renewal of this kind, in seconds."""
         return self.lease.ttl if span == Span.FULL else self.grace
 
     async def _leave_queue(self, changesource_id: int) -> None:
@@ -523,7 +522,7 @@ class LeaseHolder:
             log.debug("still waiting in line for change source %d: %s", changesource_id, error)
 
     async def guard(self, call: Coroutine[Any, Any, T]) -> T:
-        """Makes a call that is of use only while the lease lives."""
+        """Makes a call that is useful only while the lease is live."""
         if not self.is_live:
             call.close()
             raise self._lost(Applied.NO)
@@ -549,7 +548,7 @@ class LeaseHolder:
         return LeaseLost("LEASE_LOST", self._ending(), fields, applied=applied)
 
     def _ending(self) -> str:
-        """How the lease has ended, for people."""
+        """A message that says how the lease ended."""
         loss = self.life.loss()
         if self._pid != os.getpid():
             why = "it belongs to the parent of this process"

@@ -1,7 +1,7 @@
 """Locks: names that one program, or a few, may hold at a time.
 
-The model: a lock that is held has a lease of its own, so that whatever ends the lease ends the
-lock, and the place in the queue. The holder learns of a loss in time; see ``holdfast.lease``.
+Each request for a lock has its own lease. When the lease ends, so does the grant or the place in
+the queue. The holder learns of a loss in time; see ``holdfast.lease``.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Requester:
-    """Who asked for a lock, in its own words; the cluster does not verify them."""
+    """The program that asked for a lock, as it describes itself. The cluster does not verify it."""
 
     host: str
     pid: int
@@ -65,10 +65,10 @@ class Requester:
 
 @dataclass(frozen=True)
 class LockHolder:
-    """Who holds a slot of a lock."""
+    """The holder of one slot of a lock."""
 
     slot: int
-    """From 0 on."""
+    """Counted from 0."""
     token: int
     lease_id: int
     lease_remaining: float
@@ -83,7 +83,7 @@ class LockHolder:
 
 @dataclass(frozen=True)
 class LockWaiter:
-    """Who waits for a lock. The fields are those of :class:`LockHolder`."""
+    """A waiter for a lock. The fields are those of :class:`LockHolder`."""
 
     lease_id: int
     weight: int | None = None
@@ -97,20 +97,20 @@ class Lock:
 
     name: str
     slots: int
-    """How many can hold it at a time."""
+    """How many holders it can have at once."""
     slot_names: tuple[str, ...]
     """The names of the slots; empty if they have none."""
     holders: tuple[LockHolder, ...]
     waiting: tuple[int, ...]
     """The leases that wait for it, in the order in which they will get it."""
     capacity: int | None = None
-    """Its units, while a holder or waiter names a capacity; ``UNLIMITED`` for a shared lock."""
+    """Its units, if a holder or waiter gave a capacity; ``UNLIMITED`` for a shared lock."""
     waiters: tuple[LockWaiter, ...] = ()
     """One for each lease in :attr:`waiting`."""
 
 
 class HeldLock:
-    """A lock that this program holds. A thread of this package keeps it.
+    """A lock that this program holds. A thread of this package renews it.
 
     The operations are coroutines. A lock that is not released is kept until its client is closed
     or the program exits.
@@ -120,7 +120,7 @@ class HeldLock:
         self.fence = fence
         """Proof that the lock is held, for writes: ``fence=lock.fence``."""
         self.slot = slot
-        """The slot, from 0 on."""
+        """The slot, counted from 0."""
         self.lease = lease
         self._request = request
         lease.subject = f"lock {fence.lock!r}"
@@ -185,30 +185,31 @@ class Locks:
     ) -> HeldLock:
         """Waits until the lock is free, first come, first served, and holds it once.
 
-        Without options the lock is exclusive: it waits for all holders, also for shared ones.
+        Without options the lock is exclusive: it waits for all holders, including shared ones.
 
         Args:
             name: the name of the lock, 1 to 1,024 bytes.
-            slots: how many can hold it at a time, up to 1,024, or a name for each slot. All who use
-                the lock must give the same. Not together with the next four options.
-            capacity: how many units the lock has, up to 2**63. All who name a capacity must name
-                the same. With ``shared`` or ``weight``, the default is ``UNLIMITED``.
+            slots: the number of simultaneous holders, up to 1,024, or a name for each slot. All
+                users of the lock must give the same value. Cannot be combined with the next four
+                options.
+            capacity: how many units the lock has, up to 2**63. All users that give a capacity must
+                give the same one. With ``shared`` or ``weight``, the default is ``UNLIMITED``.
             weight: how many units to take; 1 by default.
             shared: hold it together with other shared holders, up to 1,024.
             exclusive: take all units.
             label: what others see beside this host and process, up to 256 bytes; by default the
                 name of the program.
             ttl: how long the lock stays taken after its holder has died, in seconds.
-            grace: how long it stays taken after a node has seen its holder's connection break;
-                0.0 is the whole ttl. A holder that reaches no leader for so long loses the lock.
+            grace: how long it stays taken after a node has seen its holder's connection break; 0.0
+                is the whole ttl. A holder that reaches no leader for that long loses the lock.
             wait: how long to wait for other holders, in seconds; 0.0 does not wait, None waits as
                 long as it takes. Reaching the cluster may take the client's deadline.
 
         Raises:
             LockTaken: it was not free within this time.
             Refused: as ``OTHER_SLOTS`` while the lock is in use with other slots or another
-                capacity; as ``UPGRADE_PENDING`` if a node's release knows no capacities.
-            LimitReached: too many wait for it.
+                capacity; as ``UPGRADE_PENDING`` if a node's release does not support capacities.
+            LimitReached: the queue is full.
             LeaseLost: the client was closed meanwhile.
             ValueError: the options contradict each other.
         """
@@ -229,10 +230,10 @@ class Locks:
         grace: float = 0.0,
         wait: float | None = None,
     ) -> NamedLock:
-        """Returns a lock object, which can be acquired again and again. Connects to nothing.
+        """Returns a reusable lock object, without connecting.
 
         The options are those of :meth:`hold`. Threads or tasks that share the object take turns,
-        also if the lock has room for several holders: each holder at a time needs its own object.
+        even if the lock allows several holders. Each concurrent holder needs its own object.
         """
         request = Request(name, slots, capacity, weight, shared, exclusive, label, ttl, grace, wait)
         return NamedLock(self, request)
@@ -244,7 +245,7 @@ class Locks:
     async def unless_closed(
         self, name: str, waiting: Coroutine[Any, Any, T], undo: Callable[[T], object]
     ) -> T:
-        """Waits for a grant, and cancels that if the client is closed or the program exits.
+        """Waits for a grant, and cancels the wait if the client is closed or the program exits.
 
         Raises:
             LeaseLost: the client was closed.
@@ -257,7 +258,7 @@ class Locks:
             ended.tell(is_exit)
             running.cancel()
 
-        # First, so that the wait ends before its lease does, and opens no other one.
+        # Register this first, so that the wait ends before its lease and opens no new one.
         forget = self._context.engine.at_close(end, self._context.namespace)
         try:
             running = task.start(waiting, undo)
@@ -268,11 +269,11 @@ class Locks:
         finally:
             forget()
         if ended.told:
-            await task.sleep(math.inf)  # A daemon thread waits on, and prints no traceback.
+            await task.sleep(math.inf)  # A daemon thread keeps waiting and prints no traceback.
         raise LeaseLost(message=f"stopped waiting for lock {name!r}: its client was closed")
 
     async def get(self, name: str) -> Lock | None:
-        """Returns a lock, or None if nobody holds it or waits for it."""
+        """Returns a lock, or None if it has no holders or waiters."""
         request = locks_pb2.GetLockRequest(namespace=self._context.namespace, name=name)
         got = await self._context.read(calls.GET_LOCK, request)
         return _lock(got.lock) if got.HasField("lock") else None
@@ -334,7 +335,7 @@ class Locks:
 
 
 async def _hold_under(lease: LeaseHolder, request: Request, earlier: int, until: float) -> HeldLock:
-    """Waits at the place of an earlier lease, or 0. Ends the lease unless it gets the lock."""
+    """Waits at the place of lease ``earlier``, if not 0. Ends the lease unless it gets the lock."""
     try:
         is_late = boottime.now() >= until
         held = await lease.guard(_ask(lease, request, earlier, only_free=is_late))

@@ -151,7 +151,7 @@ class Masters:
         Args:
             lease_id: the id of the lease.
             within_grace: renew it for its grace only, even if it had longer to run. A holder does
-                this while its lease is attached to no node, so that no node would notice its death.
+                this while its lease is attached to no node, because no node would notice its death.
 
         Raises:
             LeaseLost: the lease has ended.
@@ -176,7 +176,7 @@ class Masters:
 
 
 def malformed(name: str, header: Header) -> OutcomeUnknown:
-    """A node answered a write without saying what came of it: a fault of the node."""
+    """The error for a write whose answer has no outcome, which is a bug in the node."""
     return OutcomeUnknown(f"the answer to {name} contains no outcome", header=header)
 
 

@@ -1,7 +1,7 @@
 """Object state: key/value pairs of named objects.
 
-Objects are named by ``(name, class_name)``; values are bytes to the cluster, and JSON texts by
-agreement among Buildbot's masters. Each key has the revision that wrote it last.
+Objects are named by ``(name, class_name)``; the cluster treats values as bytes, and Buildbot's
+masters store JSON in them. Each key has the revision that wrote it last.
 
 The operations of :class:`State` are coroutines. ``holdfast.client``, ``holdfast.aio`` and
 ``holdfast.twisted`` offer each of them in their own style, with the same results and errors.
@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 VALUE_BYTES_MAX = 1 << 20
 """Longest value, in bytes."""
 ROUNDS_AT_ONCE = 3
-"""The leader keeps the turn at a value for a caller that has lost and retries at once."""
+"""Retries without a pause. The leader reserves the next turn at a value for a caller that lost a
+comparison and retries at once."""
 _UPDATE_PAUSE_FIRST = 0.0005
 """Pause after a lost comparison in an update, in seconds; doubled up to 64 times this."""
 
@@ -200,7 +201,7 @@ class State:
 
         Raises:
             NotFound: the object does not exist.
-            BadRequest: the value is too long, or the name is.
+            BadRequest: the value or the name is too long.
             StaleFence: the claim has ended.
         """
         _check_size(value)
@@ -224,7 +225,7 @@ class State:
 
         Raises:
             NotFound: the object does not exist.
-            BadRequest: the value is too long, or the name is.
+            BadRequest: the value or the name is too long.
             StaleFence: the claim in the fence has ended.
         """
         return await self.create_under(object_id, name, value, fence=fence, token=None)
@@ -232,10 +233,10 @@ class State:
     async def create_under(
         self, object_id: int, name: str, value: bytes, *, fence: AnyFence | None, token: int | None
     ) -> Created:
-        """As :meth:`create`; with a token only while it has the right to create.
+        """As :meth:`create`. With a token, writes only while that token has the right to create.
 
         Raises:
-            CreationLost: it has not, and there is no value.
+            CreationLost: the token has lost the right, and no value exists.
         """
         _check_size(value)
         request = state_pb2.CreateStateRequest(
@@ -345,14 +346,14 @@ class State:
     ) -> int:
         """Adds to a whole number, and returns the sum; a key without a value counts as 0.
 
-        The cluster does the sum, so that all calls count, and none of them waits for another: this
-        is the way to count what many callers see. The number is JSON text.
+        The cluster does the addition, so every call counts and no call waits for another. Use it
+        for counters that many callers share. The number is stored as JSON text.
 
         Raises:
-            Refused: as ``NOT_A_NUMBER`` if the value is anything but a whole number of 64 bits, and
-                as ``NUMBER_TOO_LARGE`` if the sum would be none. While a node runs a release that
-                does not know this call, as ``UPGRADE_PENDING``, and by that node as
-                ``UNIMPLEMENTED``.
+            Refused: as ``NOT_A_NUMBER`` if the value is not a 64-bit integer, and as
+                ``NUMBER_TOO_LARGE`` if the sum would overflow. While any node's release lacks this
+                call, that node refuses it as ``UNIMPLEMENTED`` and the others as
+                ``UPGRADE_PENDING``.
             NotFound: the object does not exist.
             BadRequest: ``number`` has more than 64 bits.
             StaleFence: the claim in the fence has ended.
@@ -364,16 +365,16 @@ class State:
     async def append(
         self, object_id: int, name: str, value: bytes, *, fence: AnyFence | None = None
     ) -> int:
-        """Appends to a value, and returns how long it is now, in bytes.
+        """Appends to a value, and returns its new length in bytes.
 
         A key without a value counts as empty. No call loses to another. Each call costs as much as
-        writing the whole value: what grows for long belongs under many keys.
+        writing the whole value, so spread data that keeps growing over many keys.
 
         Raises:
             BadRequest: the value would be longer than 1 MiB.
             NotFound: the object does not exist.
             StaleFence: the claim in the fence has ended.
-            Refused: while a node runs an older release, as :meth:`add` is.
+            Refused: while a node runs an older release, as for :meth:`add`.
         """
         _check_size(value)
         return (await self._edit(object_id, name, fence, append=value)).length
@@ -432,7 +433,7 @@ class State:
     ) -> Page[StateItem]:
         """Returns up to ``limit`` key/value pairs of an object with names after ``after``.
 
-        The maximum is 1,000, which 0 means, too. A page also ends after 1 MiB of values.
+        A limit of 0 means 1,000, the maximum. A page also ends after 1 MiB of values.
 
         Raises:
             NotFound: the object does not exist.
@@ -494,7 +495,7 @@ class State:
 
 
 def _check_size(value: bytes) -> None:
-    # One that is far too long would not even reach the node's check.
+    # A far too long value would not even reach the node's check.
     if len(value) > VALUE_BYTES_MAX:
         message = f"value is {len(value):,} bytes; the limit is {VALUE_BYTES_MAX:,}"
         fields = {"actual": str(len(value)), "allowed": str(VALUE_BYTES_MAX)}

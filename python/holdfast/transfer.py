@@ -117,7 +117,7 @@ def _to_wire(row: Row) -> state_pb2.Row:
 
 
 def _from_wire(row: state_pb2.Row) -> Row | None:
-    """None for a row of a kind that this release does not know."""
+    """Decodes a row. Returns None for a kind that this release does not know."""
     kind = row.WhichOneof("row")
     if kind == "master":
         return MasterRow(row.master.master_id, row.master.name, row.master.last_active_ms)

@@ -57,9 +57,9 @@ def _on_reactor(function: Callable[..., object], *arguments: object) -> None:
 
 
 def deferred_of(future: Future[T], undo: Callable[[T], object] | None = None) -> Deferred[T]:
-    """A Deferred for a future; cancelling it cancels that.
+    """Wraps a future in a Deferred. Cancelling the Deferred cancels the future.
 
-    If it is cancelled when there is a result already, that is undone.
+    If the future already has a result by then, the result is undone.
     """
 
     def give_up(_: object) -> None:
@@ -93,7 +93,7 @@ def _or_undone(operation: task.Work[T], undo: Callable[[T], object]) -> Deferred
 def deferred(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Facade[Any], P], Deferred[T]]:
-    """An operation as a method that returns a Deferred."""
+    """Turns an operation into a method that returns a Deferred."""
     bind = binding(operation)
 
     def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
@@ -106,7 +106,7 @@ def deferred(
 def _holding(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, locks.HeldLock]],
 ) -> Callable[Concatenate[Facade[Any], P], Deferred[HeldLock]]:
-    """As :func:`deferred`, for a grant: it is given back if the Deferred is cancelled."""
+    """As :func:`deferred`, for a grant, which is released if the Deferred is cancelled."""
     bind = binding(operation)
 
     def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> Deferred[HeldLock]:
@@ -117,7 +117,7 @@ def _holding(
 
 
 def _from_engine(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, Any, bytes]]:
-    """A function of the program, to be called from the engine: it runs on the reactor's thread."""
+    """Wraps a user's function so that the engine can call it on the reactor's thread."""
 
     async def call(*arguments: object) -> bytes:
         made: Future[bytes] = Future()
@@ -302,7 +302,7 @@ class NamedLock(NamedLockFacade):
         return self._core.held is not None
 
     def lost(self) -> Deferred[Loss | None]:
-        """Fires with the reason when the present grant ends."""
+        """Fires with the reason when the current grant ends."""
         return deferred_of(task.start(self._lease.wait_lost()))
 
     async def __aenter__(self) -> NamedLock:
@@ -396,6 +396,6 @@ class Client(ClientFacade):
         ``LeaseLost``. Call it when all writes have returned. A later call connects again.
 
         Raises:
-            Unavailable: no node answered; all these then expire by themselves.
+            Unavailable: no node answered; the locks, leases and session then expire.
         """
         return deferred_of(self._close())

@@ -1,15 +1,14 @@
-"""Watches: streams of all changes of a namespace, in order, across failures of nodes.
+"""Watches: ordered streams of a namespace's changes that survive node failures.
 
-The model: a watch has one stream open, to whichever node takes it, and a cursor behind the last
-change that it handed out. When the stream breaks or falls silent it opens the next one, at another
-node if it can, from its cursor on.
+A watch has one open stream to any node, and a cursor after the last change that it returned. When
+the stream breaks or falls silent, the watch opens a new one from the cursor, on another node if
+possible.
 
 Invariants:
-- The cursor moves only over what was handed out, or what a node says holds nothing of interest; so
-  nothing is missing and nothing comes twice.
-- A node that does not remember far enough back ends the watch only if no other node that answers
-  does remember.
-- A cursor is of one cluster. When another one has replaced that, the watch ends.
+- The cursor advances only past changes that were returned, or past revisions that a node reports as
+  having no matches. So no change is missed or repeated.
+- A node without enough history ends the watch only if no other answering node has that history.
+- A cursor belongs to one cluster. If that cluster is replaced, the watch ends.
 """
 
 from __future__ import annotations
@@ -83,15 +82,15 @@ __all__ = [
 ]
 
 PROGRESS_SECONDS = 1.0
-"""How often an idle stream says how far it has come, unless the watch asks for another time."""
+"""Default interval between progress messages on an idle stream, in seconds."""
 _SILENCE_SECONDS = 4.0
-"""Silence after which a stream counts as broken; a stream with rarer progress gets longer."""
+"""Silence after which a stream counts as broken. A longer progress interval extends it."""
 _PAUSE_FIRST = 0.02
 """Pause after all endpoints have failed, in seconds; doubles from round to round."""
 _PAUSE_MAX = 0.4
 """Longest pause between rounds, in seconds."""
 _ABOUT_NODE = frozenset({"COMPACTED", "TOO_MANY_WATCHES", "UNIMPLEMENTED"})
-"""Refusals of one node, which another one may not share."""
+"""Refusals that are specific to one node. Another node may accept the watch."""
 
 
 class Watch:
@@ -106,17 +105,17 @@ class Watch:
     ) -> None:
         self._progress = progress
         self._filters = [encode_filter(one) for one in filters]
-        # With the first stream at the latest, for one cluster alone.
+        # The watch is bound to one cluster, at the latest when its first stream opens.
         self._context = context.of(_home(context, self._filters, from_revision))
-        # Everything up to here was handed out or holds nothing of interest. None until the first
-        # stream has said where it begins.
+        # All matching changes up to here were returned. None until the first stream reports its
+        # start.
         self._cursor = None if from_revision is None else max(0, from_revision - 1)
-        # Received and not yet handed out, all behind the cursor; and where the cursor goes when the
-        # last of them is.
+        # Changes after the cursor that were received but not yet returned, and the cursor's
+        # position after the last of them.
         self._received: deque[Change] = deque()
         self._through = self._cursor or 0
         self._stream: Stream[watch_pb2.WatchResponse] | None = None
-        self._last: str | None = None  # where the last stream was, to try others first
+        self._last: str | None = None  # the last stream's endpoint; others are tried first
         self._is_closed = False
         self._pid = os.getpid()
 
@@ -145,7 +144,7 @@ class Watch:
     def revision(self) -> int:
         """All changes up to this revision have been reported.
 
-        A new watch from the next revision continues where this one stands.
+        A new watch from the next revision continues where this one left off.
         """
         return self._cursor or 0
 
@@ -170,7 +169,7 @@ class Watch:
         """Waits until there is a change to :meth:`take`; errors as :meth:`next`."""
         while not self._received:
             if self._pid != os.getpid():
-                # The stream is the parent's; this process goes on with one of its own.
+                # The stream belongs to the parent, so this process opens its own.
                 self._pid, self._stream = os.getpid(), None
             if self._stream is None:
                 await self._connect()
@@ -179,7 +178,7 @@ class Watch:
             try:
                 response = await wait(self._stream.receive(silence=silence))
             except HoldfastError:
-                # The node stops, or cut off a slow reader; or it has become silent.
+                # The node is stopping, has dropped a slow reader, or is silent.
                 response = None
             if response is None:
                 self._break_off()
@@ -192,7 +191,7 @@ class Watch:
         self._break_off()
 
     def take(self) -> Change:
-        """The next change, which has arrived."""
+        """Returns the next change, which must already have arrived."""
         change = self._received.popleft()
         if not self._received:
             self._cursor = self._through
@@ -244,7 +243,7 @@ class Watch:
                 if deadline.has_passed():
                     raise _unavailable(attempts)
             answer.raise_if_all_denied(denials)
-            # A node that refuses for its lack of memory, when all others have been asked.
+            # Report a node's refusal only after all other nodes have been tried.
             if refused is not None and not others_may_answer:
                 raise refused.error()
             pausing = pause * random.uniform(0.5, 1.0)
@@ -254,9 +253,9 @@ class Watch:
             pause = min(pause * 2, _PAUSE_MAX)
 
     def _in_order(self) -> list[Endpoint]:
-        """All endpoints, in no order, so that watches spread over the nodes.
+        """All endpoints in random order, so that watches spread over the nodes.
 
-        Those that failed lately are behind the others, the one that has just failed last of all.
+        Recently failed endpoints sort late, and the one that just failed sorts last.
         """
         endpoints = self._context.engine.runtime.pool.in_order()
         random.shuffle(endpoints)
@@ -304,7 +303,7 @@ class Watch:
         header = Header.of(stream.first.header)
         runtime.pool.observe(endpoint, header, has_answered=False)
         if runtime.is_astray(cluster):
-            # A node of ea948bb or before does not look at whom a call is for.
+            # Nodes of ea948bb or earlier do not check which cluster a call is for.
             stream.cancel()
             raise ForeignClusterError(f"belongs to cluster {header.cluster_id}")
         try:
@@ -315,8 +314,8 @@ class Watch:
         if cluster is None and header.cluster_id:
             self._context = replace(self._context, cluster=header.cluster_id)
         runtime.learn(stream.first)
-        # What a watch from now on begins with. Afterwards it is the node that says again what we
-        # have asked for.
+        # A watch without a start revision begins here. Later streams only echo the requested
+        # revision.
         if self._cursor is None:
             self._cursor = header.revision
         self._through = max(self._through, self._cursor)
@@ -336,11 +335,11 @@ def _replaced(old: str, cluster: str) -> Compacted:
 def _home(
     context: Context, filters: Sequence[watch_pb2.WatchFilter], from_revision: int | None
 ) -> str | None:
-    """The only cluster to watch; None: whichever the client talks to.
+    """The only cluster to watch; None for the client's current one.
 
     Raises:
-        Compacted: the revision is of a cluster that was replaced, as far as that can be told.
-        OtherCluster: an id in the filters is.
+        Compacted: the revision appears to come from a replaced cluster.
+        OtherCluster: an id in the filters comes from a replaced cluster.
     """
     pool = context.engine.runtime.pool
     # Every cluster begins at 1.

@@ -1,11 +1,11 @@
-"""What one node said about one copy of a call, and how far that reaches.
+"""A node's answer to one attempt of a call, and what it implies for the other attempts.
 
 This is the inverse of the node's map from refusals to gRPC statuses.
 
 Invariants:
-- Only a status that carries Holdfast's own ``ErrorInfo`` with ``applied = no`` is a definite answer
-  (or UNIMPLEMENTED, with which a server says that it has no such method). Anything else, broken
-  connections first of all, leaves the outcome of that copy unknown.
+- An answer is definite only if its status has Holdfast's ``ErrorInfo`` with ``applied = no``, or is
+  UNIMPLEMENTED (the server has no such method). Anything else, such as a broken connection, leaves
+  the attempt's outcome unknown.
 - Nothing is guessed from message texts.
 """
 
@@ -28,38 +28,39 @@ if TYPE_CHECKING:
 _DOMAIN = "holdfast"
 """The ``domain`` of every ``ErrorInfo`` that a Holdfast node attaches."""
 SILENCE = "no answer"
-"""What is reported of an endpoint that has a copy of the call and says nothing."""
+"""The message for an endpoint that does not answer an attempt."""
 FOREIGN = "FOREIGN_CLUSTER"
-"""The reason reported of an endpoint that belongs to another cluster."""
+"""The reason for an endpoint that belongs to another cluster."""
 
 _HEADER_FIELDS = {"applied", "reach", *Header.__dataclass_fields__}
 
 
 class Fate(enum.Enum):
-    """What became of one copy."""
+    """The outcome of one attempt."""
 
     REFUSED = enum.auto()
-    """This copy changed nothing, and the node says why."""
+    """The attempt changed nothing, and the node says why."""
     ELSEWHERE = enum.auto()
-    """The node cannot carry calls out at present; this copy changed nothing."""
+    """The node cannot serve calls right now. The attempt changed nothing."""
     UNKNOWN = enum.auto()
-    """Nobody knows."""
+    """The attempt may or may not have been applied."""
     NOT_SENT = enum.auto()
-    """This copy never left, or certainly never reached a node's code."""
+    """The attempt was never sent, or certainly never reached a node's code."""
 
 
 class Reach(enum.Enum):
-    """How far a refusal reaches, as the node says."""
+    """Which attempts a refusal applies to, according to the node."""
 
     REQUEST = enum.auto()
-    """Follows from the request alone: every copy of it is refused."""
+    """The request itself is the cause, so every attempt is refused."""
     OUTCOME = enum.auto()
-    """Decided when the write was applied and remembered under its seq, if it went through the
-    log, as every resent copy does: every copy gets the same answer."""
+    """The refusal was decided when the write was applied. If the write went through the log, as
+    every resent attempt does, the refusal is stored under its seq and every attempt gets the same
+    answer."""
     FORGOTTEN = enum.auto()
-    """The session or the seq is gone from the cluster's memory: no copy will be answered again."""
+    """The cluster has forgotten the session or the seq. No further attempt will be answered."""
     COPY = enum.auto()
-    """About this copy alone: another one may fare differently."""
+    """Only this attempt. Another one may succeed."""
 
 
 _FORGOTTEN = frozenset({"SESSION_EXPIRED", "UNKNOWN_SESSION", "STALE_SEQ"})
@@ -68,7 +69,7 @@ _REACHES = {reach.name.lower(): reach for reach in Reach}
 
 @dataclass(frozen=True)
 class Answer:
-    """What one node said about one copy of a call that it did not carry out."""
+    """A node's answer to an attempt that it did not carry out."""
 
     fate: Fate
     message: str
@@ -79,23 +80,23 @@ class Answer:
     header: Header | None = None
     reach: Reach = Reach.COPY
     denial: AccessDenied | None = None
-    """Why the copy was not sent, if only another credential can change that."""
+    """Why the attempt was not sent, if only a different credential can fix that."""
 
     def in_foreign_cluster(self, message: str) -> Answer:
-        """What it is worth from a node of another cluster, which did nothing in ours."""
+        """Reinterprets an answer from a node of another cluster, which cannot affect ours."""
         if self.fate == Fate.NOT_SENT:
             return replace(self, message=message, header=None)
         fate = Fate.ELSEWHERE if self.fate == Fate.REFUSED else self.fate
         return Answer(fate, message, FOREIGN)
 
     def error(self) -> Refused:
-        """The error of a call that was refused with this."""
+        """Converts this refusal to an exception."""
         reason = self.reason or ""
         return errors.refused(reason, self.code, self.message, self.fields, self.header)
 
 
 def tells_of_lost_session(error: errors.HoldfastError) -> bool:
-    """Whether a node does not know the session any more, of a write that may have been applied."""
+    """Whether a node has forgotten the session of a write that may have been applied."""
     return any(attempt.reason in _FORGOTTEN for attempt in error.attempts)
 
 
@@ -112,7 +113,7 @@ def raise_if_all_denied(denials: Mapping[str, AccessDenied | None]) -> None:
 
 
 def read(status: Status) -> Answer:
-    """Reads a status, from a node or from the connection on this side."""
+    """Parses a status from a node or from the local connection."""
     if not status.is_sent:
         return Answer(Fate.NOT_SENT, status.message)
     info = details.error_info(status.details) if status.details else None
@@ -130,7 +131,7 @@ def read(status: Status) -> Answer:
 
 
 def _unsaid_reach(reason: str, code: int) -> str:
-    """The reach that is safe to assume for a node of an older release, which names none."""
+    """A safe reach for a refusal from an older release, which does not report one."""
     if code == rpc.UNAVAILABLE or reason in ("OVERLOADED", "OTHER_CLUSTER"):
         return "node"
     if reason in _FORGOTTEN:
@@ -140,11 +141,11 @@ def _unsaid_reach(reason: str, code: int) -> str:
 
 
 def _read_bare(status: Status) -> Answer:
-    """A status without Holdfast's details: from the connection, or another kind of server."""
+    """Parses a status without Holdfast's details, from the connection or another kind of server."""
     if status.code == rpc.UNIMPLEMENTED:
         message = "the server does not support this call; is it a Holdfast node of this version?"
         return Answer(Fate.REFUSED, message, "UNIMPLEMENTED", status.code)
-    # With these either side says that the time was up.
+    # Either side uses these codes to report a time-out.
     is_late = status.code in (rpc.CANCELLED, rpc.DEADLINE_EXCEEDED)
     return Answer(Fate.UNKNOWN, SILENCE if is_late else status.message, code=status.code)
 

@@ -1,7 +1,7 @@
-"""Errors for wrong arguments, which name the argument, its type and what is wanted.
+"""Errors for wrong arguments. They name the argument, its type and the expected type.
 
-Arguments are compared with their annotations only after an operation has failed. So a good call
-costs nothing more, and no value is refused that protobuf accepts, such as numpy's integers.
+Arguments are checked against their annotations only after an operation has failed. So a valid call
+pays nothing, and values that protobuf accepts, such as numpy's integers, are never refused.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _WANTED: dict[str, tuple[str, Callable[[object], bool]]] = {
     "LockFence": ("the fence of a lock (lock.fence)", _is_a("LockFence")),
     "AnyFence": ("the fence of a claim or of a lock (lock.fence)", _is_a("Fence", "LockFence")),
 }
-"""By annotation: the words for it, and whether a value fits it."""
+"""Maps an annotation to its description and a function that checks a value."""
 
 
 def wrong(name: str, value: object, wanted: str) -> TypeError:
@@ -56,7 +56,7 @@ def wrong(name: str, value: object, wanted: str) -> TypeError:
 
 
 def check(name: str, value: object, annotation: str) -> None:
-    """Raises TypeError unless the value fits the annotation. Any value fits an unknown one."""
+    """Raises TypeError unless the value fits the annotation. Unknown annotations always pass."""
     kinds = annotation.split(" | ")
     if all(kind in _WANTED and not _WANTED[kind][1](value) for kind in kinds):
         raise wrong(name, value, " or ".join(_WANTED[kind][0] for kind in kinds))
@@ -80,7 +80,7 @@ def seconds(name: str, value: float) -> float:
 
 
 def milliseconds(name: str, value: float) -> int:
-    """A time in seconds as the milliseconds of a request. The cluster checks its range.
+    """Converts seconds to milliseconds for a request. The cluster checks the range.
 
     Raises:
         TypeError: it is not a number.

@@ -1,24 +1,24 @@
-"""Keeps a lease with a grace attached to a node, and its holder aware of what that allows.
+"""Keeps a lease with a grace attached to a node, and tracks how long the holder may rely on it.
 
-A node to which a lease is attached shrinks it to the grace once the connection breaks. That must
-not find a holder that believes in its lease. So the holder sends a message a few times in each
-grace, and the node answers every one: a message that was answered was sent before the node saw any
-break. From the moment before it was sent the holder counts the grace, less the margin.
+When the connection breaks, the node shrinks the attached lease to its grace. The holder must stop
+relying on the lease before that ends. So it sends several messages per grace period, and the node
+answers each one. An answer proves that the message was sent before the node saw a break. The holder
+counts the grace, less the margin, from just before it sent that message.
 
-A node can shrink the lease only by the last renewal, and only if it was told of it. So a holder
-whose connection has broken renews first. With that it is free: no node knows of that renewal, and
-the count of the grace ends. It starts again when the renewal is told to another node.
+A node can shrink only the latest renewal, and only if it was told about that renewal. So after a
+broken connection the holder first renews. No node knows the new renewal, so the grace countdown
+stops. It restarts when the holder reports the renewal to another node.
 
-In between no node would see it go, so it renews for the grace alone, as often as that asks for,
-until another node has answered; then for the full time.
+Until then, no node would notice if the holder died. So the holder renews for just the grace, as
+often as needed, until another node answers. Then it renews for the full ttl again.
 
 Invariants:
-- A lease has its full time only before it was ever attached, or while a node answers that can
-  shrink it; but for a renewal that was on its way as the connection broke.
-- A renewal is told to one node only, and to none once a stream has ended to which it was told.
-- The count of the grace begins before a node is told, and only an answer on the same stream, or a
-  renewal that no node was told of, moves its end.
-- A node that stops says so, and shrinks nothing: then the count ends as well.
+- A lease has its full ttl only before it is first attached, or while a node that can shrink it is
+  answering. The exception is a renewal that was in flight when the connection broke.
+- A renewal is reported to one node only, and never again after that stream has ended.
+- The grace countdown starts before a renewal is reported. Only an answer on the same stream, or an
+  unreported renewal, extends it.
+- A stopping node says so and does not shrink the lease. That also stops the countdown.
 """
 
 from __future__ import annotations
@@ -42,38 +42,38 @@ if TYPE_CHECKING:
 log = logging.getLogger("holdfast")
 
 _MESSAGES_PER_GRACE = 8
-"""So many messages are sent in each grace, one and a half of which may be lost to a hiccup before
-the holder goes elsewhere, with more than half of the grace to do so."""
+"""Messages sent per grace period. A hiccup may cost one and a half of them before the holder
+switches nodes, which leaves more than half of the grace for the switch."""
 _SILENCE_SHARE = 4
-"""Part of the grace after which a node that does not answer is left."""
+"""The holder leaves a node that is silent for the grace divided by this."""
 
 
 class Span(enum.Enum):
-    """What a lease is renewed for."""
+    """The duration of a renewal."""
 
     FULL = enum.auto()
     """Its ttl."""
     GRACE = enum.auto()
-    """Its grace alone: a node that could see its holder go is yet to be found."""
+    """Only its grace, because no node would yet notice if the holder died."""
 
 
 class Renewals:
-    """The numbers of the renewals of a lease that succeeded."""
+    """Tracks the numbers of a lease's successful renewals."""
 
     def __init__(self) -> None:
         self.newest = 0
-        """0: none; the lease as it was opened."""
+        """0 until the first renewal."""
         self._changed: task.Signal[bool] = task.Signal()
 
     def note(self, number: int) -> None:
-        """A renewal succeeded."""
+        """Records a successful renewal."""
         if number > self.newest:
             self.newest = number
             changed, self._changed = self._changed, task.Signal()
             changed.tell(True)
 
     async def beyond(self, number: int | None) -> None:
-        """Waits for one that is newer than this; None: for any state."""
+        """Waits for a renewal newer than ``number``. Returns at once for None."""
         while number is not None and self.newest <= number:
             changed = self._changed
             if self.newest <= number:
@@ -81,19 +81,19 @@ class Renewals:
 
     @property
     def changed(self) -> task.Signal[bool]:
-        """Told with the next one."""
+        """Fires at the next renewal."""
         return self._changed
 
 
 class _Ended(enum.Enum):
-    """How a stream came to its end."""
+    """How a stream ended."""
 
     UNUSED = enum.auto()
-    """The node was not told of anything."""
+    """Nothing was sent to the node."""
     STOPPING = enum.auto()
-    """The node stops, and will not shrink the lease."""
+    """The node is stopping and will not shrink the lease."""
     BROKEN = enum.auto()
-    """Perhaps the node has seen it too."""
+    """The stream broke, and the node may have noticed."""
 
 
 async def keep(holder: LeaseHolder) -> None:
@@ -109,9 +109,9 @@ _Exchange = Exchange[AttachLeaseRequest, AttachLeaseResponse]
 class _Attachment:
     def __init__(self, holder: LeaseHolder) -> None:
         self._holder = holder
-        # The last renewal that any node was told of.
+        # The last renewal reported to any node.
         self._told: int | None = None
-        # Where the last stream was, to try others first.
+        # The endpoint of the last stream. Others are tried first.
         self._last: str | None = None
 
     async def run(self) -> None:
@@ -128,18 +128,18 @@ class _Attachment:
             await task.sleep(pause(self._holder.grace))
 
     def _in_order(self) -> list[Endpoint]:
-        """All endpoints, those that failed lately behind the others, the last one last of all."""
+        """All endpoints. Recently failed ones sort late, and the last one used sorts last."""
         endpoints = self._holder.renewer.engine.runtime.pool.in_order()
         return sorted(endpoints, key=lambda one: (one.address == self._last, one.is_avoided))
 
     async def _renew_untold(self) -> None:
-        """Has the lease renewed for its grace, and waits for a renewal that no node was told of."""
+        """Requests a renewal for the grace, and waits for a renewal that no node knows about."""
         self._holder.renew_for(Span.GRACE)
         await self._holder.renewals.beyond(self._told)
         self._holder.life.detach()
 
     async def _attach(self, endpoint: Endpoint) -> _Ended:
-        """Attaches the lease to one node, and stays there for as long as that works."""
+        """Attaches the lease to one node and keeps it there as long as possible."""
         silence = self._holder.grace / _SILENCE_SHARE
         try:
             link = await task.within(silence, task.start(endpoint.connect()))
@@ -159,7 +159,7 @@ class _Attachment:
         return _Ended.BROKEN
 
     def tell(self, exchange: _Exchange, sent: float) -> None:
-        """Tells the node of the last renewal, at this moment on CLOCK_BOOTTIME."""
+        """Reports the latest renewal to the node. ``sent`` is the time now, on CLOCK_BOOTTIME."""
         holder = self._holder
         self._told = holder.renewals.newest
         holder.life.attach(sent + counted(holder.grace))
@@ -178,7 +178,7 @@ class _Attachment:
 
 
 class _Link:
-    """A stream to a node, and when the messages were sent that it has not answered."""
+    """A stream to a node, with the send times of its unanswered messages."""
 
     def __init__(self, attachment: _Attachment, exchange: _Exchange) -> None:
         self._attachment = attachment
@@ -186,9 +186,9 @@ class _Link:
         self._unanswered: deque[float] = deque()
 
     async def stay(self) -> bool:
-        """Goes on telling, until the stream ends or the node is silent for too long.
+        """Keeps reporting renewals until the stream ends or the node is silent for too long.
 
-        Returns whether the node said that it stops.
+        Returns whether the node said that it is stopping.
         """
         holder = self._attachment.holder
         receiving = task.start(self._take_in())
@@ -198,7 +198,7 @@ class _Link:
             while True:
                 changed = holder.renewals.changed
                 sent = boottime.now()
-                # First, since the answer may come before the call has returned.
+                # Record it first: the answer may arrive before `tell` returns.
                 self._unanswered.append(sent)
                 self._attachment.tell(self._exchange, sent)
                 await task.any_of(over, changed, seconds=holder.grace / _MESSAGES_PER_GRACE)
@@ -211,7 +211,7 @@ class _Link:
             receiving.cancel()
 
     async def _take_in(self) -> bool:
-        """Takes the answers in until there are no more; whether the node said that it stops."""
+        """Reads answers until they end. Returns whether the node said that it is stopping."""
         holder = self._attachment.holder
         while True:
             try:

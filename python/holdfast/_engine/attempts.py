@@ -1,23 +1,23 @@
-"""One call: brings it to an answer, on whichever node, by its deadline.
+"""Tries one call on any node until it is answered or its deadline passes.
 
-A call is sent as one or more *copies*. A copy goes to one endpoint and ends with an answer, or is
-lost (the connection broke, or the node itself does not know). When a copy has not been answered for
-a while another one goes to another endpoint beside it, so that a node that hangs costs at most a
-second and not the deadline (``hedge``). A node without a leader holds a call until there is one, so
-a copy that is not answered at once is nothing unusual.
+A call is sent as one or more *attempts*. An attempt goes to one endpoint, and is either answered or
+lost (the connection broke, or the node does not know the outcome). If it stays unanswered for a
+while, another attempt goes to another endpoint in parallel (``hedge``). So a hung node costs at
+most a second, not the whole deadline. A node without a leader holds a call until there is one, so
+slow answers are normal.
 
 Invariants:
-- All copies of a write carry the same seq, and only the first is not marked as resent.
-- The answer to an unmarked copy may have come without a log entry, and then it says nothing about
-  marked ones: one of them that arrives later would still be carried out. It is the call's result
-  only if no other copy can be on its way; else a marked copy has to be answered.
-- *Definitely not applied* is reported only if every copy that was handed to a connection got a
-  definite answer, or if the refusal of one holds for all of them (``Reach``). A copy counts as sent
-  from the moment it is handed over, whether or not a byte of it left.
-- Nothing is sent after the deadline, nor after a refusal while copies are still in the air. Shortly
-  before the deadline, a write is sent only if a copy of it was lost.
-- A call that belongs to one cluster ends when the client changes over to another one: refused if it
-  certainly changed nothing, else with an unknown outcome.
+- All attempts of a write carry the same seq. All but the first are marked as resent.
+- An unmarked attempt may be answered without a log entry, so a marked attempt that arrives later
+  could still be applied. The unmarked attempt's answer is therefore the result only if no other
+  attempt can be in flight. Otherwise a marked attempt must be answered.
+- *Definitely not applied* is reported only if every sent attempt got a definite answer, or if one
+  refusal applies to all of them (``Reach``). An attempt counts as sent once it is handed to a
+  connection, even if no byte was written.
+- Nothing is sent after the deadline, or after a refusal while attempts are still in flight. Shortly
+  before the deadline, a write is sent only if one of its attempts was lost.
+- A call that is bound to one cluster ends when the client switches to another. It is refused if it
+  certainly changed nothing. Otherwise its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -57,44 +57,43 @@ if TYPE_CHECKING:
 log = logging.getLogger("holdfast")
 
 _PAUSE_FIRST = 0.02
-"""Pause after all endpoints have failed once, in seconds; doubles from round to round."""
+"""Pause after all endpoints have failed once, in seconds. Doubles each round."""
 _PAUSE_MAX = 0.4
 """Longest pause between rounds: about an election, after which a leader can be found."""
 _FIRST_SHARE = 0.8
-"""In how much of a first run's time nodes may carry copies out. They hold a copy until nearly the
-end of that while there is no leader, and the rest is for their word that it was not carried out:
-too late, that leaves the outcome unknown."""
+"""Share of a first run's time in which nodes may carry out attempts. Without a leader, a node holds
+an attempt for nearly that long. The rest is for its answer that the attempt was not carried out. If
+that answer is late, the outcome is unknown."""
 _CLOSING_SHARE = 0.1
-"""The end of a run in which a node's no to a copy might not come back any more, which would turn
-*definitely not applied* into *unknown*: this share of the run."""
+"""Share of a run, at its end, in which a node's refusal might not arrive in time. That would turn
+*definitely not applied* into *unknown*."""
 _CLOSING_MAX = 0.1
-"""Longest such end, in seconds."""
+"""Upper limit of that closing period, in seconds."""
 _STRAY = "answered, but another copy of the write may still be on its way"
 
 R = TypeVar("R")
 
 
 class Kind(enum.Enum):
-    """What a lost copy means for a call."""
+    """What a lost attempt means for a call."""
 
     READ = enum.auto()
-    """Nothing: repeating it does no harm, and nobody asks whether it was carried out."""
+    """Nothing: the call is safe to repeat, and it does not matter whether it was carried out."""
     WRITE = enum.auto()
-    """It may have been applied; further copies under the same seq get its outcome."""
+    """It may have been applied. Further attempts with the same seq get its outcome."""
 
 
 class Run(enum.Enum):
-    """What came before a run that brings a call to an answer, and whether others may follow."""
+    """The position of a run among the runs of one call. A run is a series of attempts."""
 
     ONLY = enum.auto()
-    """The only one: it does all it can by its deadline."""
+    """The only run. It keeps trying until its deadline."""
     FIRST = enum.auto()
-    """The first of several, and a short one: it does not send copies beside each other, since a
-    later run can do that in peace, and waits longer than nodes hold them."""
+    """A short first run. It sends no parallel attempts, because a later run has time for those, and
+    it waits longer than nodes hold an attempt."""
     FURTHER = enum.auto()
-    """Copies of an earlier run may be on their way, or may have been carried out. They count as one
-    copy that was lost, so that all copies are marked as resent and none is reported as definitely
-    not applied."""
+    """A later run. Earlier attempts may be in flight or applied. They count as one lost attempt, so
+    all new attempts are marked as resent and *definitely not applied* is never reported."""
 
 
 @dataclass(frozen=True)
@@ -105,15 +104,15 @@ class Plan(Generic[R]):
     """For messages: ``State.GetState``."""
     kind: Kind
     cluster: str | None
-    """The only cluster that it may go to; None: whichever the client talks to; empty: any."""
+    """The only cluster that may serve the call. None: the client's current one. Empty: any."""
     send: Callable[[Link, bool, float], Future[Any]]
-    """Sends a copy on a connection, marked as resent or not, of use for so many seconds."""
+    """Sends an attempt, given the connection, the resent mark and the time-out in seconds."""
     read: Callable[[Any], R]
-    """The response in what comes of that."""
+    """Extracts the response from the result of ``send``."""
     header: Callable[[R], ResponseHeader]
     """The header of a response."""
     size: int | None = None
-    """Of the request, in bytes; None if the answer comes in parts."""
+    """Size of the request in bytes; None if the response is streamed."""
 
 
 async def run(
@@ -123,28 +122,28 @@ async def run(
     nth: Run = Run.ONLY,
     reach_by: Deadline | None = None,
 ) -> R:
-    """Sends copies of a call until it is answered or the deadline passes.
+    """Sends attempts until the call is answered or the deadline passes.
 
     Gives up after ``reach_by`` if every endpoint has failed by then and no node has answered.
 
     Raises:
-        HoldfastError: as the outcome is.
+        HoldfastError: the call failed; the subclass gives the outcome.
     """
     return await _Copies(pool, plan, deadline, nth, reach_by).run()
 
 
 async def run_at(pool: Pool, plan: Plan[R], endpoint: Endpoint, deadline: Deadline) -> R:
-    """Sends one copy to this one endpoint, whichever cluster it belongs to.
+    """Sends one attempt to this endpoint, whichever cluster it belongs to.
 
     Raises:
-        HoldfastError: as the outcome is.
+        HoldfastError: the call failed; the subclass gives the outcome.
     """
     return await _Copies(pool, plan, deadline, Run.ONLY).run_at(endpoint)
 
 
 @dataclass(frozen=True)
 class _Flight(Generic[R]):
-    """One copy that has landed."""
+    """A finished attempt."""
 
     endpoint: Endpoint
     was_sent: bool
@@ -155,7 +154,7 @@ class _Flight(Generic[R]):
 
 
 class _Copies(Generic[R]):
-    """The copies of one call."""
+    """The attempts of one call."""
 
     def __init__(
         self,
@@ -170,7 +169,7 @@ class _Copies(Generic[R]):
         self._deadline = deadline
         # None once a node has answered.
         self._reach_by = reach_by
-        # Until when nodes may carry copies out.
+        # The deadline for nodes to carry out attempts.
         self._carried_out_by = deadline
         if nth == Run.FIRST:
             self._carried_out_by = deadline.at_most(deadline.remaining() * _FIRST_SHARE)
@@ -216,7 +215,7 @@ class _Copies(Generic[R]):
                 elif pause is not None and pause.is_over():
                     self._round.begin_again()
         finally:
-            # Nobody waits for them any more: the nodes are told.
+            # Tell the nodes that the remaining attempts are abandoned.
             for flying in self._flights.values():
                 flying.cancel()
 
@@ -238,7 +237,7 @@ class _Copies(Generic[R]):
                 flying.cancel()
 
     def _send_copies(self) -> _Pause | None:
-        """Sends as many copies as may be in the air; the pause to make if there is no endpoint."""
+        """Sends as many attempts as allowed. Returns a pause if no endpoint is left to try."""
         while len(self._flights) < self._hedge.copies and self._progress.may_send:
             kept = self._closing if self._progress.may_end_not_applied else 0.0
             if self._carried_out_by.remaining() <= kept:
@@ -251,12 +250,12 @@ class _Copies(Generic[R]):
         return None
 
     def _is_out_of_reach(self, pause: _Pause | None) -> bool:
-        """Whether it is time to give up, as every endpoint has failed."""
+        """Whether to give up because every endpoint has failed."""
         has_failed = pause is not None and not self._flights
         return has_failed and self._reach_by is not None and self._reach_by.has_passed()
 
     def _term_of(self, flight: _Flight[R]) -> int | None:
-        """The term of the node that carried a copy out or refused it."""
+        """The term of the node that carried out or refused an attempt."""
         if flight.response is not None:
             return self._plan.header(flight.response).term
         said = flight.answer
@@ -295,7 +294,7 @@ class _Copies(Generic[R]):
         except CancelledError:
             raise
         except Exception as error:
-            # A response that cannot be read, or a fault of ours: nobody knows what became of it.
+            # An unreadable response or a bug in the client: the outcome is unknown.
             log.exception("a copy of %s failed", self._plan.name)
             said = Answer(Fate.UNKNOWN, repr(error))
         self._landed.put(_Flight(endpoint, was_sent, was_resent, response, said))
@@ -310,37 +309,37 @@ class _Progress(Generic[R]):
         self._plan = plan
         self._started = time.monotonic()
         self.sent = 1 if is_further else 0
-        """Copies handed to a connection."""
-        self._definite = 0  # those of them that certainly changed nothing
-        self._lost = self.sent  # those of them of which nobody knows what became
-        self._answered: R | None = None  # to the unmarked copy, while others may be on their way
-        self._refused: tuple[Answer, bool] | None = None  # and whether that copy was resent
+        """Number of attempts handed to a connection."""
+        self._definite = 0  # sent attempts that certainly changed nothing
+        self._lost = self.sent  # sent attempts with an unknown outcome
+        self._answered: R | None = None  # the unmarked attempt's, while others may be in flight
+        self._refused: tuple[Answer, bool] | None = None  # and whether that attempt was resent
         self._attempts: dict[str, Attempt] = {}
         self._denials: dict[str, AccessDenied | None] = {}
         self._header: Header | None = None
 
     @property
     def _undecided(self) -> int:
-        """Copies that may have been applied: lost, or still in the air."""
+        """Number of attempts that may have been applied: lost or still in flight."""
         return self.sent - self._definite
 
     @property
     def may_end_not_applied(self) -> bool:
-        """Whether it is a write of which no copy was lost."""
+        """Whether this is a write with no lost attempt."""
         return self._kind != Kind.READ and self._lost == 0
 
     @property
     def may_send(self) -> bool:
-        """After a refusal the copies in the air come first."""
+        """Whether to send more. After a refusal, attempts in flight must finish first."""
         return not self._is_astray and (self._refused is None or self._undecided == self._lost)
 
     @property
     def _is_astray(self) -> bool:
-        """Whether the client does not talk to the call's cluster (any more)."""
+        """Whether the client uses a different cluster than the call is bound to."""
         return self._pool.is_astray(self._plan.cluster)
 
     def take_in(self, flight: _Flight[R]) -> R | None:
-        """Takes in what became of one copy; the call's response if this is it."""
+        """Records the outcome of one attempt. Returns the response if it settles the call."""
         self._denials[flight.endpoint.address] = flight.answer.denial if flight.answer else None
         if flight.answer is None:
             assert flight.response is not None
@@ -348,7 +347,7 @@ class _Progress(Generic[R]):
             if said is None:
                 if self._kind != Kind.WRITE or flight.was_resent:
                     return flight.response
-                # It counts as lost from here: only its answer is left, and that is kept.
+                # Keep the answer, but count the attempt as lost from now on.
                 self._lost += 1
                 self.note(flight.endpoint.address, None, _STRAY)
                 self._answered = flight.response
@@ -368,7 +367,7 @@ class _Progress(Generic[R]):
         except ForeignClusterError as error:
             return Answer(Fate.UNKNOWN, str(error), answer.FOREIGN)
         if self._is_astray:
-            # A node of ea948bb or before does not look at whom a call is for.
+            # Nodes of ea948bb or earlier do not check which cluster a call is for.
             message = f"belongs to cluster {header.cluster_id}, which the call was not for"
             return Answer(Fate.UNKNOWN, message, answer.FOREIGN)
         flight.endpoint.mark_good()
@@ -390,12 +389,12 @@ class _Progress(Generic[R]):
             self._refused = (said, flight.was_resent)
 
     def verdict(self) -> R | None:
-        """The call's response, if what is known by now settles it.
+        """Returns the call's response if the outcomes so far settle it.
 
         Raises:
-            HoldfastError: it is certain that there is none.
+            HoldfastError: the call has certainly failed.
         """
-        # Nor can a copy do anything any more once the session is gone, or its whole cluster.
+        # An attempt can have no effect once its session or its whole cluster is gone.
         is_forgotten = self._refused is not None and self._refused[0].reach == Reach.FORGOTTEN
         is_over = is_forgotten or self._is_astray
         if self._answered is not None and (self._undecided == 1 or is_over):
@@ -405,7 +404,7 @@ class _Progress(Generic[R]):
         return None
 
     def raise_if_denied(self) -> None:
-        """Ends a call that changed nothing, and that the credential keeps from all endpoints."""
+        """Fails a call that changed nothing if the credential blocks every endpoint."""
         if self._kind == Kind.READ or self._undecided == 0:
             answer.raise_if_all_denied(self._denials)
 
@@ -434,14 +433,14 @@ class _Progress(Generic[R]):
             raise self._unknown()
 
     def note_silent(self, addresses: dict[str, Future[None]]) -> None:
-        """Says of the endpoints with a copy in the air that they have not answered it."""
+        """Records that the endpoints with an attempt in flight have not answered."""
         for address in addresses:
             self.note(address, None, answer.SILENCE)
 
     def note(self, address: str, reason: str | None, message: str) -> None:
-        """Says what became of the last copy at an endpoint.
+        """Records the outcome of the last attempt at an endpoint.
 
-        Silence does not hide what became of one before.
+        Silence does not overwrite an earlier outcome.
         """
         before = self._attempts.get(address)
         if message == answer.SILENCE and before is not None:
@@ -485,7 +484,7 @@ class _Pause:
 
 
 class _Round:
-    """One pass over the endpoints, each of which gets one copy."""
+    """One pass over the endpoints, with one attempt for each."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
@@ -493,9 +492,9 @@ class _Round:
         self._number = 0
 
     def next(self, in_flight: dict[str, Any]) -> Endpoint | None:
-        """The next endpoint that has not had a copy in this round and has none in the air.
+        """The next endpoint that is untried in this round and has no attempt in flight.
 
-        The order is looked at afresh each time, so that a hint is followed at once.
+        The order is recomputed each time, so that a leader hint takes effect at once.
         """
         if not self._tried and not in_flight:
             best = self._pool.best()
@@ -511,7 +510,7 @@ class _Round:
     def pause(self) -> _Pause:
         """How long to wait before the next round.
 
-        With jitter, so that clients that failed together do not come back together.
+        The pause has jitter, so that clients that failed together do not retry together.
         """
         longest = min(_PAUSE_FIRST * 2 ** min(self._number, 8), _PAUSE_MAX)
         return _Pause(longest * random.uniform(0.5, 1.0))

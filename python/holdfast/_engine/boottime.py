@@ -1,8 +1,8 @@
-"""Time that also runs while the machine is suspended.
+"""A clock that keeps running while the machine is suspended.
 
 Leases and sessions end by the cluster's clock, which does not stop when a laptop lid closes.
-``time.monotonic`` stands still in suspend on Linux and macOS. Everything that counts a lease or a
-session reads this clock instead, which the package calls CLOCK_BOOTTIME on every system:
+``time.monotonic`` stops during suspend on Linux and macOS. Leases and sessions are therefore timed
+with this clock. The package calls it CLOCK_BOOTTIME on every system:
 
 - Linux: CLOCK_BOOTTIME (``clock_gettime(2)``).
 - macOS: CLOCK_MONOTONIC, which continues in sleep there (``clock_gettime(3)``).

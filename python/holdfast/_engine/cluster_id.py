@@ -1,12 +1,11 @@
-"""Whether the endpoints that a client was given belong to one cluster.
+"""Checks that a client's configured endpoints all belong to one cluster.
 
-The first answer decides which cluster a client uses. Before that answer is handed out, the other
-configured endpoints are asked once whose they are; if another cluster lives there, the call fails
-and names both. Otherwise it would depend on chance which of them a program uses.
+The first answer decides which cluster the client uses. Before that answer is returned, each other
+configured endpoint is asked once for its cluster id. If one differs, the call fails and names both
+clusters. Without this check, a program would pick one of them by chance.
 
-Endpoints that do not answer about as soon as the first one did hold nobody up: they are passed
-over. A slow first answer may have waited for an election, so then its node is asked as well, to
-learn how soon a node can answer.
+Endpoints that are much slower than the first one are skipped. A slow first answer may have waited
+for an election, so in that case its node is asked again to measure the normal latency.
 """
 
 from __future__ import annotations
@@ -30,12 +29,12 @@ if TYPE_CHECKING:
     from holdfast._engine.pool import Pool
 
 _WAIT_MIN = 0.25
-"""Shortest time that the other endpoints have to answer, in seconds: what a busy machine takes,
-connecting included."""
+"""Shortest wait for the other endpoints, in seconds: enough for a busy machine to connect and
+answer."""
 _WAIT_MAX = 1.0
-"""Longest time."""
+"""Longest wait for the other endpoints, in seconds."""
 _AGAIN_AFTER = 1.0
-"""How long the endpoints count as divided before they are asked again, in seconds."""
+"""How long a mismatch is remembered before the endpoints are asked again, in seconds."""
 
 
 class EndpointCheck:
@@ -48,11 +47,11 @@ class EndpointCheck:
         # Held to read or replace a reference.
         self._lock = threading.Lock()
         self._checking: Future[None] | None = None
-        # When two clusters answered last, and which ones where.
+        # When a mismatch was last found, with both endpoints and their clusters.
         self._divided: tuple[float, tuple[Endpoint, str, Endpoint, str]] | None = None
 
     async def check(self, first_took: float) -> None:
-        """Makes sure of it, once a first answer has come, which took so many seconds.
+        """Checks the endpoints after the first answer, which took ``first_took`` seconds.
 
         Raises:
             Refused: as ``TWO_CLUSTERS``.
@@ -87,33 +86,33 @@ class EndpointCheck:
         began = time.monotonic()
         if others and seconds > _WAIT_MIN:
             await _cluster_of(first, seconds)
-            # The others also have to connect, which takes as long again.
+            # The others must also connect, which doubles the time.
             seconds = min(seconds, _wait_after(2 * (time.monotonic() - began)))
         for other, asking in asked:
             await task.first_or_cancel(max(0.0, began + seconds - time.monotonic()), asking)
             cluster = None if asking.cancelled() else asking.result()
             link = other.link
             if link is not None and other in unconnected and other is not self._pool.best():
-                # Most clients never need it again.
+                # Most clients never need this connection again.
                 link.connection.retire()
             if cluster and cluster != first.cluster:
                 found = first, first.cluster, other, cluster
                 self._divided = time.monotonic(), found
-                # Whichever answers next is the first again.
+                # The next answer chooses the cluster again.
                 self._pool.forget_cluster()
                 raise _two_clusters(*found)
-            # So that a cluster that is restored there is recognised, even if the first stays dead.
+            # Lets the client recognise a cluster restored there, even if the first node stays down.
             other.own_cluster = cluster or other.own_cluster
         self.is_certain = True
 
 
 def _wait_after(took: float) -> float:
-    """How long the other endpoints have to answer, if one took so many seconds."""
+    """How long to wait for the other endpoints if one answered in ``took`` seconds."""
     return min(max(2 * took, _WAIT_MIN), _WAIT_MAX)
 
 
 async def _cluster_of(endpoint: Endpoint, seconds: float) -> str | None:
-    """The cluster that an endpoint belongs to, if it says so in time."""
+    """The endpoint's cluster id, or None if it does not answer in time."""
     try:
         return await task.within(seconds, task.start(_ask(endpoint, seconds)))
     except (ConnectError, DecodeError, TimeoutError, rpc.Status):

@@ -1,4 +1,4 @@
-"""Where the calls of one client go: which cluster, which namespace, and how long they may take."""
+"""The cluster, namespace and time-out of a client's calls."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Context:
-    """What every facade of a client is made with."""
+    """The settings that all facades of a client are built from."""
 
     engine: Engine
     namespace: str = ""
     seconds: float | None = None
-    """How long a call may take; None: as long as the engine says."""
+    """The time-out of a call; None for the engine's default."""
     cluster: str | None = None
-    """The only cluster that calls may go to; None: whichever the engine talks to."""
+    """The only cluster that may serve the calls; None for the engine's current one."""
 
     @property
     def call_seconds(self) -> float:
@@ -29,27 +29,27 @@ class Context:
         return self.engine.deadline if self.seconds is None else self.seconds
 
     def at_most(self, seconds: float) -> Context:
-        """The same with no more time for a call than this, in seconds."""
+        """Returns a copy whose time-out is at most ``seconds``."""
         return replace(self, seconds=max(0.0, min(self.call_seconds, seconds)))
 
     def of(self, cluster: str | None) -> Context:
-        """The same for calls to this cluster only; empty or None: if it is not known yet."""
+        """Returns a copy bound to this cluster. Empty or None (not known yet) changes nothing."""
         return replace(self, cluster=cluster or self.cluster)
 
     def here(self) -> Context:
-        """The same for calls only to the cluster that the engine talks to at this moment."""
+        """Returns a copy bound to the engine's current cluster, unless already bound."""
         return self.of(self.cluster or self.engine.runtime.pool.cluster)
 
     def deadline(self) -> Deadline:
-        """When a call must be over that begins now."""
+        """The deadline of a call that begins now."""
         return Deadline(self.call_seconds)
 
     async def read(self, call: Call[Req, Res], request: Req) -> Res:
-        """Makes a call that may be repeated at will.
+        """Makes a call that is safe to repeat.
 
         Raises:
             Unavailable: no node answered in time.
-            OtherCluster: the engine does not talk to the cluster that it is for.
+            OtherCluster: the engine uses a different cluster than the call is bound to.
             Refused: the cluster refused it.
         """
         return await self.engine.runtime.read(call, request, self.deadline(), self.cluster)
@@ -58,9 +58,9 @@ class Context:
         """Makes a write, exactly once.
 
         Raises:
-            NotApplied: it was definitely not carried out, and nobody refused it.
+            NotApplied: it was definitely not carried out, but not refused either.
             OutcomeUnknown: it was sent, and got no answer in time.
-            OtherCluster: the engine does not talk to the cluster that it is for.
+            OtherCluster: the engine uses a different cluster than the call is bound to.
             Refused: the cluster refused it.
         """
         return await self.engine.runtime.write(call, request, self.deadline(), self.cluster)

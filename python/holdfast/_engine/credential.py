@@ -21,7 +21,7 @@ BAD_CREDENTIAL = "BAD_CREDENTIAL"
 """The reason of a call that was not sent because the file cannot be used."""
 NOT_A_PATH = "credential must be the path of a credential file, not its token or its content"
 FILE_BYTES_MAX = 64 << 10
-"""Longest file, in bytes; a usual one has less than 1 KiB."""
+"""Maximum file size in bytes. A typical file is under 1 KiB."""
 
 _SCHEMA = "holdfast.credential/v1"
 _TOKEN = re.compile(r"hfc1_[0-9a-fA-F]{32}")
@@ -52,7 +52,7 @@ class Credential:
         if is_secret(path):
             raise AccessDenied(BAD_CREDENTIAL, NOT_A_PATH)
         content, members = _content(path), None
-        # The errors of decoders contain their input, so they must not become a cause.
+        # Decoder errors contain their input, so they must not be chained as a cause.
         with contextlib.suppress(ValueError, RecursionError):
             members = json.loads(content.decode("utf-8-sig"))
         if not isinstance(members, dict):
@@ -73,9 +73,9 @@ class Credential:
 
 
 def path_of(given: str | os.PathLike[str] | None, directory: str = "") -> str | None:
-    """The absolute path of the given file, else of that in the environment. Reads nothing.
+    """The absolute path of the given file, or of the one in the environment. Reads nothing.
 
-    A relative path begins at ``directory``, by default the current one.
+    A relative path is resolved against ``directory``, by default the current one.
     """
     path = os.fsdecode(given or os.environ.get(VARIABLE, ""))
     if is_secret(path):
@@ -84,9 +84,9 @@ def path_of(given: str | os.PathLike[str] | None, directory: str = "") -> str | 
 
 
 def namespace_of(path: str | None) -> str:
-    """The namespace of a client that names none: the only one of its credential, else ``default``.
+    """The default namespace: the credential's only namespace, or else ``default``.
 
-    Reads the file. If that cannot be used, the first call says why.
+    Reads the file. If the file is unusable, the first call reports why.
     """
     with contextlib.suppress(AccessDenied):
         if path is not None:
@@ -100,7 +100,7 @@ def is_secret(path: str) -> bool:
 
 
 def hide_tokens(text: str) -> str:
-    """The text with a placeholder for each token."""
+    """Replaces each token in the text with a placeholder."""
     return _SECRET.sub(_HIDDEN, text)
 
 

@@ -1,4 +1,4 @@
-"""When a call must be over."""
+"""Call deadlines."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ import time
 from holdfast._engine import boottime
 
 CALL_SECONDS_MAX = 86_400.0
-"""Longest time that one call may take, whatever its caller asks for, in seconds."""
+"""Upper limit of any call's time-out, in seconds."""
 TICK = 1.0
-"""Longest sleep before the clock that runs through suspend is looked at again, in seconds."""
+"""Longest sleep between two checks of CLOCK_BOOTTIME, in seconds."""
 
 
 class Deadline:
-    """The end of a call, on the clock of timers and on CLOCK_BOOTTIME.
+    """The deadline of a call, on both the timers' clock and CLOCK_BOOTTIME.
 
-    So a call that slept through a suspend sends nothing afterwards.
+    The second clock ensures that a call sends nothing after sleeping through a suspend.
     """
 
     __slots__ = ("_boot", "_timer")
@@ -30,9 +30,9 @@ class Deadline:
         return Deadline(min(self.remaining(), seconds))
 
     def remaining(self) -> float:
-        """What is left in seconds, zero once the deadline has passed on either clock."""
+        """Seconds left; zero once the deadline has passed on either clock."""
         return max(0.0, min(self._timer - time.monotonic(), self._boot - boottime.now()))
 
     def has_passed(self) -> bool:
-        """Whether nothing is left."""
+        """Whether the deadline has passed."""
         return self.remaining() == 0.0

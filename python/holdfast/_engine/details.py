@@ -1,8 +1,8 @@
-"""The details that come with every status of a node: ``google.rpc.Status`` with an ``ErrorInfo``.
+"""Parses the details of a node's status: a ``google.rpc.Status`` with an ``ErrorInfo``.
 
-Read by hand, since the packages that hold these two messages would tie users to their own versions
-of grpcio and protobuf. The wire format is that of protobuf (its encoding guide), of which only
-what these messages use is read.
+They are parsed by hand, because the packages that define these messages would constrain users'
+versions of grpcio and protobuf. The parser covers only the parts of protobuf's wire format (see its
+encoding guide) that these messages use.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 
 
 class ErrorInfo(NamedTuple):
-    """Why a call was not carried out, for programs."""
+    """The machine-readable reason why a call was not carried out."""
 
     reason: str
     domain: str
@@ -51,7 +51,7 @@ def _read(encoded: bytes) -> ErrorInfo:
 
 
 def _fields(encoded: bytes) -> Iterator[tuple[int, bytes]]:
-    """The fields of a message that are bytes, texts or messages; others are passed over."""
+    """Yields a message's bytes, string and message fields, and skips the others."""
     at = 0
     while at < len(encoded):
         tag, at = _varint(encoded, at)

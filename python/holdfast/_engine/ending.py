@@ -1,9 +1,11 @@
-"""What ends when a client is closed or the program exits, such as its locks.
+"""Cleanup functions ("ends") that run when a client closes or the program exits.
+
+An end releases a lock, for example.
 
 Invariants:
 - An end runs at most once, on the loop's thread, and only in the process that added it.
-- At the exit, ends run after all ``atexit`` handlers, and only if no non-daemon thread is alive.
-- The exit waits for the cluster for :data:`EXIT_SECONDS` at most.
+- At exit, ends run after all ``atexit`` handlers, and only if no non-daemon thread is alive.
+- The exit waits at most :data:`EXIT_SECONDS` for the cluster.
 """
 
 from __future__ import annotations
@@ -21,17 +23,17 @@ from holdfast._engine import loop, task
 from holdfast._engine.deadline import Deadline
 
 End = Callable[[bool], Coroutine[Any, Any, object]]
-"""A coroutine function; its argument says whether the program exits."""
+"""A coroutine function; its argument says whether the program is exiting."""
 
 EXIT_SECONDS = 2.0
 """Longest wait for the ends at the exit, in seconds: enough for an election."""
 
-# The ends of all clients, by process id, so that a forked child has none of its parent's.
+# The ends of all clients, keyed by process id so that a forked child does not run its parent's.
 _by_process: dict[int, dict[object, End]] = {}
 
 
 class Ends:
-    """The ends of one client in one process. Any thread may add and forget one."""
+    """The ends of one client in one process. Any thread may add and remove one."""
 
     def __init__(self) -> None:
         self._namespaces: dict[object, str | None] = {}
@@ -40,7 +42,7 @@ class Ends:
         return len(self._namespaces)
 
     def add(self, end: End, namespace: str | None) -> Callable[[], None]:
-        """Adds an end; returns the function that forgets it."""
+        """Adds an end and returns a function that removes it."""
         key, every = object(), _of_this_process()
         self._namespaces[key], every[key] = namespace, end
 
@@ -51,7 +53,7 @@ class Ends:
         return forget
 
     async def run(self, namespace: str | None, deadline: Deadline) -> None:
-        """Starts those of a namespace, or all, and waits for them until the deadline."""
+        """Runs the ends of one namespace, or of all, and waits for them until the deadline."""
         keys = [key for key, own in self._namespaces.copy().items() if namespace in (None, own)]
         for key in keys:
             self._namespaces.pop(key, None)
@@ -76,7 +78,8 @@ async def _run(keys: list[object], deadline: Deadline, *, is_exit: bool) -> None
 def _at_exit() -> None:
     keys = list(_by_process.get(os.getpid(), ()))
     own = threading.current_thread()
-    # Ctrl-C may have ended the wait for them, and `multiprocessing` may not have waited yet.
+    # Threads may still run: Ctrl-C may have interrupted the join, or `multiprocessing` may not have
+    # joined them yet.
     is_working = any(not one.daemon and one is not own for one in threading.enumerate())
     if keys and not is_working:
         with contextlib.suppress(concurrent.futures.TimeoutError):
@@ -86,7 +89,7 @@ def _at_exit() -> None:
 
 
 def _end_with_worker() -> None:
-    """A forked process of ``multiprocessing`` leaves by ``os._exit``, without our ``atexit``."""
+    """Runs the ends in a forked ``multiprocessing`` worker, whose ``os._exit`` skips ``atexit``."""
     if "multiprocessing.util" not in sys.modules:
         return
     import multiprocessing.util
@@ -99,7 +102,7 @@ def _end_with_worker() -> None:
 class _Last:
     """Runs after all ``atexit`` handlers, whenever they were registered.
 
-    CPython drops the handlers when all have run, and before it stops daemon threads.
+    CPython drops the handlers after all have run and before it stops daemon threads.
     """
 
     is_due = False

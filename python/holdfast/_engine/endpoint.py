@@ -1,8 +1,8 @@
-"""One address of the cluster: its connection, and how it has been behaving.
+"""One address of the cluster, with its connection and its recent failures.
 
-The connection is made as a step of its own, before a request is handed over: what fails there was
-never sent. Everybody who needs the connection waits for the same attempt. A connection that broke
-is forgotten, and the next call makes a new one. The TLS handshake is a part of this step.
+Connecting, including the TLS handshake, is a separate step before a request is handed over. So a
+failure there means that nothing was sent. Concurrent callers share one attempt to connect. A broken
+connection is dropped, and the next call makes a new one.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from holdfast._engine.loop import Loop
 
 CONNECT_SECONDS = 1.0
-"""How long one attempt to connect to one node may take, finding its address included."""
+"""Time-out of one attempt to connect to a node, including name resolution."""
 _AVOID_FIRST = 1.0
-"""How long an endpoint is passed over after its first failure; doubles with each further one."""
+"""How long an endpoint is avoided after its first failure. Doubles with each further failure."""
 _AVOID_MAX = 10.0
-"""Longest time that an endpoint is passed over, so that a node that comes back is used soon."""
+"""Longest time that an endpoint is avoided, so that a recovered node is soon used again."""
 _USER_AGENT = "holdfast-python"
 _CLOSED = "the client was closed"
 _CONNECTING = errno.EWOULDBLOCK if sys.platform == "win32" else errno.EINPROGRESS
@@ -47,11 +47,11 @@ class ConnectError(Exception):
     def __init__(self, message: str, denial: AccessDenied | None = None) -> None:
         super().__init__(message)
         self.denial = denial
-        """Set if another attempt is in vain without another credential."""
+        """Set if retrying is useless without a different credential."""
 
 
 class Link:
-    """An open connection, what its requests begin with, and the stream that small calls share."""
+    """An open connection, with its request headers and the stream that small calls share."""
 
     def __init__(self, loop: Loop, connection: Connection, authority: str) -> None:
         self.connection = connection
@@ -61,7 +61,7 @@ class Link:
         self.pipeline = Pipeline(loop, self)
 
     def note_failure(self, status: rpc.Status) -> None:
-        """Gives up the connection if a call was refused that a new connection may be allowed."""
+        """Retires the connection after a refusal that a new connection might not get."""
         is_outdated = status.code == rpc.PERMISSION_DENIED and self._is_file_changed()
         if is_outdated or status.code == rpc.UNAUTHENTICATED:
             # Closing it would leave the outcomes of other writes on it unknown.
@@ -77,11 +77,11 @@ class Link:
 
 
 class Endpoint:
-    """See the module. Any thread may use it.
+    """One address of the cluster. Thread-safe.
 
     Args:
         address: ``host:port``.
-        is_learned: told by a node rather than configured.
+        is_learned: learned from a node rather than configured.
         credential: returns the credential for a new connection, or None for plain text.
     """
 
@@ -96,11 +96,11 @@ class Endpoint:
         self.address = address
         self.is_learned = is_learned
         self.fault: str | None = None
-        """Why there never can be a connection, if so."""
+        """Why a connection is permanently impossible, or None."""
         self.cluster = ""
         """The cluster that answered here last; empty until one has."""
         self.own_cluster = ""
-        """The cluster that the client used when that last answered here."""
+        """The last cluster that answered here while it was the client's cluster."""
         self.connect_took = 0.0
         """Seconds that the last connection took to make; 0.0 before the first."""
         self.connected_at = 0.0
@@ -112,14 +112,14 @@ class Endpoint:
             self.fault = str(error)
         self._loop = loop
         self._credential = credential
-        # Held for a few moves, never while anything waits.
+        # Held briefly, never across a wait.
         self._lock = threading.Lock()
         self._link: Link | None = None
         self._connecting: Future[Link] | None = None
         self._closings = 0
         self._failures = 0
         self._avoid_until = 0.0
-        self._silence = 0.0  # seconds since its last answer in which a call waited for one
+        self._silence = 0.0  # seconds that calls have waited since its last answer
         self._silence_until = 0.0
 
     @property
@@ -129,10 +129,10 @@ class Endpoint:
         return link if link is not None and link.connection.is_open else None
 
     async def connect(self) -> Link:
-        """The open connection, or the outcome of making one.
+        """Returns the open connection, connecting first if needed.
 
         Raises:
-            ConnectError: there is none within the connect time-out.
+            ConnectError: no connection was made within the connect time-out.
         """
         with self._lock:
             link = self.link
@@ -148,16 +148,16 @@ class Endpoint:
         return await wait(task.follow(connecting))
 
     def mark_good(self) -> None:
-        """It answered: use it again without delay."""
+        """Records an answer, so the endpoint is no longer avoided."""
         self._failures = 0
         self._avoid_until = 0.0
         self._silence = 0.0
 
     def note_silence(self, since: float, seconds_max: float) -> None:
-        """A call has waited for it since then; marks it as bad after so much silence in all.
+        """Records a wait that began at ``since``; marks the endpoint bad at ``seconds_max``.
 
-        The silence adds up over calls, as each of them may be answered elsewhere before the limit.
-        For the loop's thread.
+        Waits add up across calls, because each call may be answered elsewhere before the limit.
+        Call this on the loop's thread.
         """
         now = time.monotonic()
         self._silence += now - max(since, self._silence_until)
@@ -167,10 +167,10 @@ class Endpoint:
             self.mark_bad()
 
     def mark_bad(self) -> None:
-        """It failed or did not answer in time: prefer others for a while.
+        """Records a failure or time-out, so other endpoints are preferred for a while.
 
-        Failures within the time in which it is avoided anyway count once, as they come from calls
-        that had begun before.
+        Failures while the endpoint is already avoided are ignored, because they come from calls
+        that began earlier.
         """
         with self._lock:
             now = time.monotonic()
@@ -182,11 +182,11 @@ class Endpoint:
 
     @property
     def is_avoided(self) -> bool:
-        """Whether others are to be asked first."""
+        """Whether other endpoints should be tried first."""
         return time.monotonic() < self._avoid_until
 
     def close(self) -> None:
-        """Closes the connection, or the one that is being made; what is on it ends."""
+        """Closes the connection, even one still being made, and ends its calls."""
         with self._lock:
             link, self._link = self._link, None
             self._closings += 1
@@ -224,7 +224,7 @@ class Endpoint:
         credential = self._credential()
         addresses = await wait(_resolve(self._loop, *self._target))
         for family, address in addresses:
-            # One that does not answer leaves time for another.
+            # Leave time for another address if this one does not answer.
             seconds = CONNECT_SECONDS / min(len(addresses), 2)
             tls = None if credential is None else Tls(credential)
             began = time.monotonic()
@@ -259,7 +259,7 @@ def split(address: str) -> tuple[str, int]:
 
 
 def _resolve(loop: Loop, host: str, port: int) -> Future[list[tuple[int, Any]]]:
-    """The addresses of a host; on a thread of its own if they must be asked for."""
+    """Resolves a host, on a separate thread unless it is a numeric address."""
     found: Future[list[tuple[int, Any]]] = Future()
 
     def look_up(flags: int) -> list[tuple[int, Any]]:
@@ -283,10 +283,10 @@ def _resolve(loop: Loop, host: str, port: int) -> Future[list[tuple[int, Any]]]:
 
 
 def _dial(loop: Loop, family: int, address: Any, tls: Tls | None) -> Future[Connection]:
-    """An open connection, made on the loop's thread. Cancelling it closes the socket.
+    """Connects on the loop's thread. Cancelling the future closes the socket.
 
     Raises:
-        OSError: there is none.
+        OSError: the connection failed.
         AccessDenied: the node is not trusted.
     """
     dialled: Future[Connection] = Future()
@@ -334,7 +334,7 @@ def _dial(loop: Loop, family: int, address: Any, tls: Tls | None) -> Future[Conn
         task.fail(dialled, error)
 
     def give_up() -> None:
-        # Once it has become a connection, `shake_hands` sees to it.
+        # Once the socket belongs to a connection, `shake_hands` closes it.
         if not connected:
             loop.close(sock)
 

@@ -1,12 +1,12 @@
 """The engine: reads, exactly-once writes and streams, as futures that any flavour can wait for.
 
-Nothing here blocks, connects in a constructor, or runs on the caller's thread for longer than it
-takes to hand a request over. A future's callbacks run on the engine's own thread, which carries
-every call, renewal and timer of the process: they must be short, and never wait. A request must not
-be changed until its future is done.
+Nothing here blocks or connects in a constructor. The caller's thread only hands the request over. A
+future's callbacks run on the engine's thread, which serves every call, renewal and timer of the
+process, so they must be short and never wait. A request must not be changed until its future is
+done.
 
-The engine talks to one cluster at a time (``pool`` says which). A call that carries ids goes to the
-cluster that they are of, as far as that is known (``told``).
+The engine uses one cluster at a time (see ``pool``). A call that carries ids goes only to the
+cluster that issued them, as far as that is known (see ``told``).
 """
 
 from __future__ import annotations
@@ -36,15 +36,14 @@ __all__ = ["Engine", "Exchange", "Pending", "Stream"]
 
 
 class Engine:
-    """What all facades of one client share: connections, session, deadline.
+    """The connections, session and deadline that all facades of one client share.
 
-    Any thread may use it, and so may a child process that was forked: it gets connections and a
-    session of its own. So does a pickled engine, which has the settings and the path of the
-    credential file, but never the token.
+    Thread-safe. In a forked child or after unpickling, the engine gets new connections and a new
+    session. A pickle has the settings and the path of the credential file, but never the token.
 
     Args:
-        endpoints: nodes to begin with, as ``host:port``; others are learned from their answers.
-        deadline: how long a call may take, in seconds, if it does not say otherwise.
+        endpoints: initial nodes, as ``host:port``; others are learned from their answers.
+        deadline: the default time-out of a call, in seconds.
         session_idle: how long the cluster keeps the session without a write, in seconds: 10 to
             86,400. A write never takes longer than half of it.
         credential: the path of a credential file; None for plain text. Its endpoints are used if
@@ -71,10 +70,10 @@ class Engine:
             raise ValueError(f"deadline is {deadline}; a call needs more than 0 seconds")
         self.session_idle = arguments.seconds("session_idle", session_idle)
         self._connected_as = connected_as
-        # One entry at most, so that it is made without a lock.
+        # One entry at most: `setdefault` creates it without a lock.
         self._for_leases: dict[None, Engine] = {}
-        # By process id, so that a fork needs no lock. A parent's runtime is kept in its child, and
-        # never touched: its end would take locks that threads may have held which are not here.
+        # Keyed by process id, so that a fork needs no lock. A child keeps its parent's runtime but
+        # never touches it: freeing it would take locks that the parent's threads may have held.
         self._runtimes: dict[int, Runtime] = {}
 
     def __getstate__(self) -> dict[str, Any]:
@@ -89,19 +88,19 @@ class Engine:
         cluster: str | None = None,
         reach_within: float | None = None,
     ) -> Future[Res]:
-        """Makes a call that may be repeated at will.
+        """Makes a call that is safe to repeat.
 
         Args:
-            call: which one.
-            request: of it.
-            deadline: how long it may take, in seconds; by default as long as the engine says.
-            cluster: the only one that it may go to; None: whichever the engine talks to.
-            reach_within: after how many seconds to give up while no node can be reached; None:
-                at the deadline.
+            call: the method.
+            request: its request.
+            deadline: the time-out in seconds; None for the engine's default.
+            cluster: the only cluster that may serve it; None for the engine's current one.
+            reach_within: give up after this many seconds if no node is reachable; None: at the
+                deadline.
 
         Raises:
             Unavailable: no node answered in time.
-            OtherCluster: the engine does not talk to ``cluster`` (any more).
+            OtherCluster: the engine uses a cluster other than ``cluster``.
             Refused: the cluster refused it.
         """
         reach_by = None if reach_within is None else Deadline(reach_within)
@@ -116,20 +115,20 @@ class Engine:
         deadline: float | None = None,
         cluster: str | None = None,
     ) -> Future[Res]:
-        """Makes a write, exactly once; fills ``request.context``. Arguments as of `read`.
+        """Makes a write, exactly once, and fills ``request.context``. Arguments as for `read`.
 
-        When the engine changes over to another cluster, a write that was certainly not carried out
-        goes there, in a new session, unless it is for ``cluster`` alone. Such a write also gets a
-        new session when the credential file has a new token.
+        If the engine switches clusters, a write that was certainly not carried out is sent to the
+        new one in a new session, unless it is bound to ``cluster``. Such a write also gets a new
+        session when the credential file has a new token.
 
-        Cancelling the future gives the write up: nothing more is sent, and if something was, its
-        outcome is unknown.
+        Cancelling the future abandons the write. Nothing more is sent, and if anything was sent
+        already, the outcome is unknown.
 
         Raises:
-            NotApplied: it was definitely not carried out, and nobody refused it.
+            NotApplied: it was definitely not carried out, but not refused either.
             OutcomeUnknown: it was sent, and got no answer by the deadline, or before another
                 cluster replaced the one that it was sent to.
-            OtherCluster: the engine does not talk to ``cluster`` (any more).
+            OtherCluster: the engine uses a cluster other than ``cluster``.
             Refused: the cluster refused it; ``SessionExpired`` if its session was gone.
         """
         return task.hand_over(
@@ -144,11 +143,11 @@ class Engine:
         deadline: float | None = None,
         cluster: str | None = None,
     ) -> Future[Pending[Req, Res]]:
-        """Gives a write a number and sends nothing yet; see :class:`Pending`.
+        """Numbers a write without sending it; see :class:`Pending`.
 
         Raises:
             NotApplied: there is no session by the deadline, or too many writes are undecided.
-            OtherCluster: the engine does not talk to ``cluster`` (any more).
+            OtherCluster: the engine uses a cluster other than ``cluster``.
         """
         return task.hand_over(
             partial(self.runtime.begin, call, request, self.until(deadline), cluster)
@@ -162,14 +161,14 @@ class Engine:
         deadline: float | None = None,
         cluster: str | None = None,
     ) -> Future[Stream[Res]]:
-        """Opens a stream of responses at any node; done when the first one has come.
+        """Opens a response stream on any node. The future is done at the first response.
 
-        The stream does not go on at another node when it breaks: another one is at another
-        revision. The deadline is for the first response.
+        A broken stream does not resume on another node, which would be at a different revision. The
+        deadline applies to the first response.
 
         Raises:
             Unavailable: no node answered in time.
-            OtherCluster: the engine does not talk to ``cluster`` (any more).
+            OtherCluster: the engine uses a cluster other than ``cluster``.
             Refused: the cluster refused it.
         """
         return task.hand_over(
@@ -184,11 +183,11 @@ class Engine:
         deadline: float | None = None,
         cluster: str | None = None,
     ) -> Future[Exchange[Req, Res]]:
-        """Opens a stream of requests and responses at a node, one at ``avoid`` only if need be.
+        """Opens a bidirectional stream to a node. Uses ``avoid`` only as a last resort.
 
         Raises:
             Unavailable: there is no connection to any node.
-            OtherCluster: the engine does not talk to ``cluster`` (any more).
+            OtherCluster: the engine uses a cluster other than ``cluster``.
         """
         return task.hand_over(
             partial(self.runtime.exchange, call, self.until(deadline), avoid, cluster)
@@ -197,7 +196,7 @@ class Engine:
     def ask(
         self, address: str, call: Call[Req, Res], request: Req, *, deadline: float | None = None
     ) -> Future[Res]:
-        """Asks the node at this address, once and nobody else, whichever cluster it belongs to.
+        """Sends one attempt to the node at this address, whichever cluster it belongs to.
 
         Raises:
             Unavailable: it did not answer.
@@ -208,25 +207,25 @@ class Engine:
         )
 
     def at_close(self, end: End, namespace: str | None = None) -> Callable[[], None]:
-        """Runs a coroutine function when this is closed or this process exits; see ``ending``.
+        """Runs a coroutine function when the engine closes or the process exits; see ``ending``.
 
-        Returns the function that takes it back.
+        Returns a function that unregisters it.
         """
         return self.runtime.ends.add(end, namespace)
 
     def close(self, *, deadline: float | None = None, namespace: str | None = None) -> Future[None]:
-        """Runs what :meth:`at_close` was given, then ends the session and the connections.
+        """Runs the :meth:`at_close` functions, then closes the session and the connections.
 
-        With a namespace, only what was given with this one runs. Calls that are under way end. A
-        call after it begins anew.
+        With a namespace, only the functions registered for it run. Calls in progress end. A later
+        call reconnects.
 
         Raises:
-            Unavailable: no node answered in time; the session then lapses by itself.
+            Unavailable: no node answered in time; the session then expires by itself.
         """
         return task.hand_over(partial(self._close, self.until(deadline), namespace))
 
     def with_own_session(self) -> Engine:
-        """An engine with the same connections, and a session that it shares with nobody."""
+        """Returns an engine with the same connections and a separate session."""
         return Engine(
             self.endpoints,
             deadline=self.deadline,
@@ -243,12 +242,12 @@ class Engine:
         )
 
     def until(self, deadline: float | None) -> Deadline:
-        """When a call must be over that begins now and has so many seconds."""
+        """The deadline of a call that begins now and may take ``deadline`` seconds."""
         return Deadline(self.deadline if deadline is None else deadline)
 
     @property
     def runtime(self) -> Runtime:
-        """What it has in this process."""
+        """The engine's state in this process."""
         pid = os.getpid()
         runtime = self._runtimes.get(pid)
         if runtime is None:
@@ -264,7 +263,7 @@ class Engine:
         if runtime is None:
             return
         await runtime.ends.run(namespace, deadline)
-        # Leases of other namespaces go on, and keep their session.
+        # Leases of other namespaces continue and keep their session.
         others = [] if runtime.ends else list(self._for_leases.values())
         closing = [task.start(_end_session(one.runtime, deadline)) for one in [self, *others]]
         try:
@@ -284,7 +283,7 @@ async def _end_session(runtime: Runtime, deadline: Deadline) -> None:
             request = CloseSessionRequest(session_id=session.id)
             await runtime.read(calls.CLOSE_SESSION, request, deadline, session.cluster)
     except OtherCluster:
-        pass  # It went with its cluster.
+        pass  # The session ended with its cluster.
     except HoldfastError as error:
         if not error.is_session_gone:
             raise

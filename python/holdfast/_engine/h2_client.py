@@ -1,14 +1,12 @@
-"""h2's client, set up as Holdfast's nodes are spoken to, and mended in three places.
+"""The h2 client, configured for Holdfast's nodes and patched in three places.
 
-- Streams go on after a GOAWAY (RFC 9113, 6.8). h2 by itself counts the connection as closed then,
-  and throws away what was to be sent (python-hyper/h2, issue 1181).
-- Frames that come in are not written out for a log that nobody keeps.
-- hpack's debug log of every header is dropped on the loop's thread. That thread would wait for the
-  lock of a log handler, which a signal handler that makes a call may have interrupted.
+- Streams continue after a GOAWAY (RFC 9113, 6.8). Unpatched, h2 treats the connection as closed and
+  discards pending output (python-hyper/h2, issue 1181).
+- Incoming frames are not formatted for h2's unused log.
+- hpack's debug log of every header is dropped on the loop's thread. Otherwise that thread could
+  block on the lock of a log handler that was interrupted by a signal handler making a call.
 
-With a token, every request carries it.
-
-It is no more thread-safe than h2 is.
+If a token is given, every request carries it. Like h2, the client is not thread-safe.
 """
 
 from __future__ import annotations
@@ -29,25 +27,24 @@ if TYPE_CHECKING:
     from hyperframe.frame import Frame
 
 STREAM_WINDOW_BYTES = 2 << 20
-"""How much of one response may be on its way, in bytes: a page of values, the largest of which are
-1 MiB, without waiting for a window update."""
+"""Flow-control window of one response, in bytes. A page of values, each up to 1 MiB, fits without a
+window update."""
 CONNECTION_WINDOW_BYTES = 8 << 20
-"""How much of all responses of a connection may be on its way, in bytes."""
+"""Flow-control window of a whole connection, in bytes."""
 FRAME_BYTES_MAX = 1 << 20
-"""Longest frame that is taken in, in bytes."""
+"""Largest accepted frame, in bytes."""
 HEADERS_BYTES_MAX = 64 << 10
-"""Longest headers that are taken in, in bytes; a status with its details has some hundreds."""
+"""Largest accepted header list, in bytes. A status with details takes a few hundred."""
 
 for _name in ("hpack.hpack", "hpack.table"):
     logging.getLogger(_name).addFilter(lambda _: not loop.is_current())
 
 
 class H2Client(H2Connection):
-    """See the module."""
+    """The patched h2 connection."""
 
     def __init__(self, token: str | None = None) -> None:
-        # Headers here are sound as they are made, and of the node's only those are read that are
-        # known by name.
+        # Outgoing headers are valid by construction, and incoming ones are only looked up by name.
         super().__init__(
             H2Configuration(
                 validate_outbound_headers=False,
@@ -69,22 +66,22 @@ class H2Client(H2Connection):
                 SettingCodes.MAX_HEADER_LIST_SIZE: HEADERS_BYTES_MAX,
             },
         )
-        # h2 looks at changes of settings only, and these are the first ones.
+        # h2 applies only changes of settings, not initial values.
         self.max_inbound_frame_size = FRAME_BYTES_MAX
         self.decoder.max_header_list_size = HEADERS_BYTES_MAX
 
     def initiate_connection(self) -> None:
-        """Begins it, and gives all of the connection's window."""
+        """Starts the connection and opens its full window."""
         super().initiate_connection()
         room = CONNECTION_WINDOW_BYTES - self.inbound_flow_control_window
         self.increment_flow_control_window(room)
 
     def clear_outbound_data_buffer(self) -> None:
-        """Called at a GOAWAY: what was to be sent is for streams that go on."""
+        """Called on GOAWAY. Keeps pending output, because its streams continue."""
 
 
 class _Authorizing(Encoder):
-    """Adds the token to every block of headers. hpack never sees it: it logs what it encodes."""
+    """Adds the token to every header block, bypassing hpack, which logs what it encodes."""
 
     def __init__(self, token: str) -> None:
         super().__init__()
@@ -97,7 +94,7 @@ class _Authorizing(Encoder):
 
 
 class _StateMachine(H2ConnectionStateMachine):
-    """The state of the connection, which a GOAWAY does not end."""
+    """A connection state machine that stays open after a GOAWAY."""
 
     def process_input(self, input_: ConnectionInputs) -> list[Event]:
         if input_ == ConnectionInputs.RECV_GOAWAY:
@@ -106,10 +103,10 @@ class _StateMachine(H2ConnectionStateMachine):
 
 
 class _Frames(FrameBuffer):
-    """The frames that come in, which are not written out for h2's log.
+    """A frame buffer whose frames are not formatted for h2's log.
 
-    h2 does that for each of them, all of its data in hexadecimal, whether there is a log or not:
-    two thirds of the processor time of a download.
+    h2 formats every frame's data in hexadecimal even without a log. That takes two thirds of the
+    CPU time of a download.
     """
 
     def __next__(self) -> Frame:

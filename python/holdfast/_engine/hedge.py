@@ -1,12 +1,13 @@
-"""When a call gets another copy beside those in flight.
+"""Decides when a call gets another attempt in parallel to those in flight.
 
-The second copy follows the latency that the client has measured. A frozen leader then costs little
-more than the election, and far nodes and slow disks get few copies. Until a call has been answered,
-the time that connecting took stands for the latency. The Rust client follows the same rule.
+The second attempt is timed by the latency that the client has measured. So a frozen leader costs
+little more than the election, and distant nodes and slow disks cause few extra attempts. Until a
+call has been answered, the connect time serves as the latency. The Rust client follows the same
+rule.
 
 Invariants:
-- Only the second copy can be early, and no measurement makes a copy later.
-- An early copy ends nothing: the first copy, or its attempt to connect, goes on.
+- Only the second attempt can be early, and no measurement delays an attempt.
+- An early attempt cancels nothing: the first one continues, even if it is still connecting.
 - An endpoint is marked as bad only after ``ATTEMPT_SECONDS`` of silence.
 """
 
@@ -20,24 +21,25 @@ if TYPE_CHECKING:
     from holdfast._engine.endpoint import Endpoint
 
 ATTEMPT_SECONDS = 1.0
-"""Longest wait before the second copy. Never more than a quarter of the call's own time, and
-growing from copy to copy."""
+"""Longest wait before the second attempt. It is capped at a quarter of the call's time-out, and
+grows with each further attempt."""
 _EARLY_MIN = 0.35
-"""Shortest wait before an early copy, in seconds. A follower holds the copy until there is a new
-leader, which takes longer."""
+"""Shortest wait before an early attempt, in seconds. A follower holds the attempt until there is a
+new leader, which takes longer."""
 _SMALL_BYTES_MAX = 64 << 10
-"""Longest request that may get an early copy. Longer ones take their time on a slow link."""
+"""Largest request that may get an early attempt. Larger ones take a while on a slow link."""
 _MARGIN = 3
-"""How many times the peak latency a call may take before it gets an early copy."""
+"""A call gets an early attempt after this multiple of the peak latency."""
 _DECAY = 31 / 32
-"""Share of the peak that each answer leaves. A latency then causes a copy at most once in 35 calls.
-Time does not lower the peak, or an idle client would forget that its nodes are far."""
+"""Each answer multiplies the peak by this. A given latency then causes an extra attempt at most
+once in 35 calls. The peak does not decay with time, or an idle client would forget that its nodes
+are far away."""
 _COPIES_MAX = 4
-"""Most copies of one call in flight together: enough to get around two nodes that hang."""
+"""Most attempts of one call in flight at once: enough to get around two hung nodes."""
 
 
 class Latencies:
-    """The latencies that a client has measured, by kind of call. For the loop's thread."""
+    """The latencies that a client has measured, by kind of call. Loop thread only."""
 
     def __init__(self) -> None:
         self._peaks: dict[object, float] = {}
@@ -49,7 +51,7 @@ class Latencies:
         return max(self._peaks.values(), default=None) if peak is None else peak
 
     def note(self, kind: object, seconds: float, term: int) -> None:
-        """A call was answered after so long, in this term."""
+        """Records the latency of a call that was answered in ``term``."""
         before, self._term = self._term, term
         # The first answer of a term may have waited for the election.
         if before is None or term <= before:
@@ -58,14 +60,14 @@ class Latencies:
 
 
 class Hedge:
-    """The copies of one call that are in flight, and when the next one is due.
+    """Tracks one call's attempts in flight, and when the next one is due.
 
     Args:
-        latencies: of the client.
+        latencies: the client's measurements.
         kind: calls of one kind take about equally long.
-        size: of the request, in bytes; None if the answer comes in parts.
-        deadline: of the call.
-        is_allowed: whether copies may be in flight together at all.
+        size: the request's size in bytes; None if the response is streamed.
+        deadline: the call's deadline.
+        is_allowed: whether parallel attempts are allowed.
     """
 
     def __init__(
@@ -78,34 +80,34 @@ class Hedge:
         is_allowed: bool,
     ) -> None:
         self.copies = 1
-        """How many may be in flight."""
+        """How many attempts may be in flight."""
         self._latencies = latencies
         self._kind = kind
         self._is_small = size is not None and size <= _SMALL_BYTES_MAX
         self._is_allowed = is_allowed
         self._wait = min(ATTEMPT_SECONDS, deadline.remaining() / 4)
         self._since = time.monotonic()
-        # Where each copy went and when, the oldest first.
+        # The endpoint and start time of each attempt, oldest first.
         self._in_flight: dict[Endpoint, float] = {}
 
     @property
     def may_add(self) -> bool:
-        """Whether another copy can become due."""
+        """Whether another attempt can become due."""
         return self._is_allowed and self.copies < _COPIES_MAX and bool(self._in_flight)
 
     def note_sent(self, endpoint: Endpoint) -> None:
-        """A copy is on its way, perhaps still without a connection."""
+        """Records the start of an attempt, which may still have to connect."""
         self._in_flight[endpoint] = self._since = time.monotonic()
 
     def note_landed(self, endpoint: Endpoint, term: int | None) -> None:
-        """A copy has ended; ``term`` is that of its answer or refusal, if it got one."""
-        # A copy that overtakes an older one may have waited for an election.
+        """Records the end of an attempt. ``term`` comes from its answer or refusal, if any."""
+        # An attempt that overtakes an older one may have waited for an election.
         if self._is_small and term is not None and next(iter(self._in_flight)) is endpoint:
             self._latencies.note(self._kind, time.monotonic() - self._left(endpoint), term)
         del self._in_flight[endpoint]
 
     def remaining(self) -> float:
-        """Seconds until the next copy is due, while :attr:`may_add`."""
+        """Seconds until the next attempt is due, while :attr:`may_add`."""
         due = self._since + self._wait
         if self._is_small and self.copies == 1:
             (endpoint,) = self._in_flight
@@ -119,7 +121,7 @@ class Hedge:
         return self.may_add and self.remaining() == 0.0
 
     def add_copy(self) -> None:
-        """Makes room for another copy."""
+        """Allows one more attempt in flight."""
         silent, since = next(reversed(self._in_flight.items()))
         silent.note_silence(since, ATTEMPT_SECONDS)
         self.copies += 1
@@ -127,5 +129,5 @@ class Hedge:
         self._since = time.monotonic()
 
     def _left(self, endpoint: Endpoint) -> float:
-        """When the copy for this endpoint was sent, or its connection made, whichever is later."""
+        """When this endpoint's attempt was started or its connection made, whichever is later."""
         return max(self._in_flight[endpoint], endpoint.connected_at)

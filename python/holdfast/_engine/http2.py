@@ -1,18 +1,18 @@
 """One HTTP/2 connection of a client (RFC 9113), in plain text or over TLS.
 
-What is said on it is h2's: frames, compressed headers, the states of streams, the windows. Here are
-the socket, the threads, what waits for a window or for a free stream, and who is told what came in.
+h2 implements the protocol: frames, header compression, stream states and windows. This module
+handles the socket, the threads, queueing for a window or a free stream, and dispatch to handlers.
 
-Any thread opens streams and sends on them; what comes in is read on the loop's thread, and handlers
-are called there, in order, with no lock held.
+Any thread may open streams and send. The loop's thread reads incoming data and calls the handlers
+in order, with no lock held.
 
 Invariants:
-- A handler is told the end of its stream exactly once. The fault says whether the other side
-  certainly never looked at it (refused, or above the last stream that it took in).
-- What a stream or the connection may have on its way is bounded by the windows of both sides. A
-  handler gives the room of what it was handed back with :meth:`Stream.consumed`.
+- A handler is notified of its stream's end exactly once. The fault says whether the peer certainly
+  never processed the stream (it was refused, or is above the peer's last stream id).
+- Both sides' windows bound the data in flight on a stream and on the connection. A handler returns
+  window space with :meth:`Stream.consumed`.
 - Over TLS every request carries the token, and in plain text no request does.
-- An open connection is probed while nothing comes in, so that one that hangs is noticed.
+- An idle connection is probed, so that a hang is noticed.
 """
 
 from __future__ import annotations
@@ -66,24 +66,24 @@ _GOING_AWAY = "the node is going away"
 
 @dataclass(frozen=True)
 class Fault:
-    """Why a stream ended before its time."""
+    """Why a stream ended early."""
 
     message: str
     is_unprocessed: bool = False
-    """The other side certainly never looked at it (RFC 9113, 8.7)."""
+    """The peer certainly never processed the stream (RFC 9113, 8.7)."""
 
 
 class Handler(Protocol):
     """The receiver of a stream's data."""
 
     def on_headers(self, fields: list[tuple[bytes, bytes]]) -> None:
-        """First the headers, and perhaps trailers behind the data."""
+        """Receives the headers, and any trailers after the data."""
 
     def on_data(self, stream: Stream, data: bytes) -> None:
-        """The next bytes."""
+        """Receives the next bytes."""
 
     def on_end(self, fault: Fault | None) -> None:
-        """Nothing more comes; None if the other side ended it in order."""
+        """Called at the end of the stream. ``fault`` is None if the peer ended it normally."""
 
 
 class Stream:
@@ -97,22 +97,22 @@ class Stream:
         self.id = 0  # until it is opened
         self.unconsumed = 0
         self.sending: deque[_Sending] = deque()
-        self.is_closed = False  # nothing goes out on it any more
-        self.has_ended = False  # its handler is told no more
+        self.is_closed = False  # nothing more is sent
+        self.has_ended = False  # the handler gets no more calls
 
     def send(self, data: bytes, *, is_last: bool, taken: Callback | None = None) -> None:
-        """Hands bytes over, in order; `taken` is called once they are on their way, or in vain."""
+        """Queues bytes in order. Calls `taken` once they are sent or discarded."""
         self._connection.send(self, _Sending(memoryview(data), is_last, taken))
 
     def consumed(self, size: int) -> None:
-        """There is room again for so many bytes of what the handler was handed."""
+        """Returns ``size`` bytes of window space after the handler has consumed them."""
         self._connection.widen(self, size)
 
     def cancel(self) -> None:
-        """Nobody waits for it any more. The handler may still be told what came before."""
+        """Abandons the stream. The handler may still get data that arrived earlier."""
         self._connection.cancel(self)
 
-    # What follows is called by the connection, on the loop's thread.
+    # The connection calls the methods below, on the loop's thread.
 
     def tell_headers(self, fields: list[tuple[bytes, bytes]]) -> None:
         if not self.has_ended:
@@ -138,13 +138,13 @@ class _Sending:
 
 
 class Connection:
-    """An open connection, on a connected socket that does not block, after any handshake."""
+    """An open connection on a connected, non-blocking socket, after any handshake."""
 
     def __init__(self, loop: Loop, sock: socket.socket, tls: Tls | None = None) -> None:
         self.credential = None if tls is None else tls.credential
         self._loop = loop
         self._sock = sock
-        # Held for building, sending and taking in frames, never while anybody is told of them.
+        # Held while building, sending and parsing frames, never while calling handlers.
         self._lock = threading.Lock()
         self._tls = tls
         self._h2 = H2Client(None if tls is None else tls.credential.token)
@@ -157,7 +157,7 @@ class Connection:
         self._wants_write = False
         self._fault: Fault | None = None
         self._is_draining = False
-        # Of the loop's thread alone.
+        # Used only by the loop's thread.
         self._heard = time.monotonic()
         self._probed: float | None = None
         self._begin()
@@ -175,9 +175,9 @@ class Connection:
         *,
         is_last: bool = True,
     ) -> Stream | None:
-        """Opens a stream with its headers and perhaps the first bytes of its body.
+        """Opens a stream with its headers and, optionally, the start of its body.
 
-        None if the connection takes no more: then nothing was sent.
+        Returns None, having sent nothing, if the connection accepts no new streams.
         """
         stream = Stream(self, handler)
         if body is not None:
@@ -227,7 +227,7 @@ class Connection:
         _tell(told)
 
     def retire(self) -> None:
-        """Closes it once nothing is on it any more; it takes no new streams."""
+        """Stops accepting new streams, and closes the connection once it is idle."""
         with self._lock:
             # A call that waits for a free stream would wait forever.
             if self._unopened:
@@ -238,24 +238,24 @@ class Connection:
             self.close(_GOING_AWAY)
 
     def close(self, message: str) -> None:
-        """Closes it; streams on it end with this message."""
+        """Closes the connection. Its streams end with this message."""
         self._loop.call_soon(lambda: self._fail(message))
 
-    # What follows is called with the lock held.
+    # The methods below are called with the lock held.
 
     def _open_waiting(self) -> None:
-        """Opens what waits, as far as the other side allows."""
+        """Opens queued streams, up to the peer's limit."""
         while self._unopened and len(self._streams) < self._streams_max and self.is_open:
             stream, headers = self._unopened.popleft()
             stream.id = self._h2.get_next_available_stream_id()
             self._streams[stream.id] = stream
-            # The last id there is: a new connection is due.
+            # The stream ids are used up, so a new connection is needed.
             self._is_draining = stream.id == self._h2.HIGHEST_ALLOWED_STREAM_ID
             self._h2.send_headers(stream.id, headers)
             self._pump(stream)
 
     def _pump(self, stream: Stream) -> None:
-        """Sends of a stream what the windows allow."""
+        """Sends as much of a stream's data as the windows allow."""
         while stream.sending:
             sending = stream.sending[0]
             room = max(0, self._h2.local_flow_control_window(stream.id))
@@ -272,7 +272,7 @@ class Connection:
                     self._loop.call_soon(sending.taken)
 
     def _flush(self) -> None:
-        """Sends what the socket takes; the rest when it takes more."""
+        """Writes as much as the socket accepts. The rest follows when it is writable."""
         if self._wants_write:
             return
         data = self._h2.data_to_send()
@@ -294,7 +294,7 @@ class Connection:
             self._loop.call_soon(self._look_out)
 
     def _close(self, stream: Stream) -> list[Callback]:
-        """It sends nothing more; a waiting sender must be woken."""
+        """Stops sending on a stream. Returns the callbacks that wake its waiting senders."""
         stream.is_closed = True
         self._streams.pop(stream.id, None)
         taken = [sending.taken for sending in stream.sending if sending.taken is not None]
@@ -305,7 +305,7 @@ class Connection:
         return [*self._close(stream), partial(stream.tell_end, fault)]
 
     def _go_on(self) -> None:
-        """After whatever has come in: sends what there is room for, or ends without more use."""
+        """Sends what the windows now allow, and closes the connection if it has drained."""
         if self._has_room:
             self._has_room = False
             for stream in self._streams.values():
@@ -328,9 +328,9 @@ class Connection:
         return told
 
     def _take_in(self, event: Event) -> list[Callback]:
-        """Notes an event; returns whom to tell of it.
+        """Handles an event and returns the callbacks to run.
 
-        Sends nothing on a stream: h2 may have closed it with an event that comes behind this one.
+        Sends nothing on a stream, because h2 may already have closed it for a later event.
         """
         if isinstance(event, (ResponseReceived, TrailersReceived)):
             stream = self._streams.get(event.stream_id)
@@ -360,7 +360,7 @@ class Connection:
             self._unconsumed = 0
         stream = self._streams.get(event.stream_id)
         if stream is None:
-            return []  # It was cancelled here while this was on its way.
+            return []  # The stream was cancelled locally while this data was in flight.
         told: list[Callback] = []
         if event.data:
             told.append(partial(stream.tell_data, event.data))
@@ -372,7 +372,7 @@ class Connection:
     def _take_in_end(self, stream: Stream) -> list[Callback]:
         at_h2 = self._h2.streams.get(stream.id)
         if at_h2 is not None and not at_h2.closed:
-            # It was answered before all of the request was sent: the rest is of no interest.
+            # The answer came before the whole request was sent, so drop the rest.
             self._h2.reset_stream(stream.id, ErrorCodes.CANCEL)
         return self._end(stream, None)
 
@@ -389,7 +389,7 @@ class Connection:
             told += self._break(_GOING_AWAY)
         return told
 
-    # What follows runs on the loop's thread.
+    # The methods below run on the loop's thread.
 
     def _begin(self) -> None:
         with self._lock:
@@ -472,7 +472,7 @@ class Connection:
 
 
 def _fault_of(code: ErrorCodes | int) -> Fault | None:
-    # RFC 9113, 8.1: a server may ask us to send no more of a request that it has answered.
+    # RFC 9113, 8.1: a server may ask us to stop sending a request that it has answered.
     if code == ErrorCodes.NO_ERROR:
         return None
     message = f"the stream was reset (HTTP/2 error {int(code)})"

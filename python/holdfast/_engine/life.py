@@ -1,15 +1,17 @@
-"""The life of a lease, as its holder counts it.
+"""The lifetime of a lease, as its holder measures it.
 
-Two counts run on CLOCK_BOOTTIME, and the lease is lost when the first of them ends: from before the
-first transmission of the last renewal, for the lease's ttl; and, while a node can shrink the lease
-because it is attached there, from before the last message that this node has answered, for the
-grace. A renewal for the grace alone moves the end of the first count up, from the moment before it
-is sent. Each count is shorter than what the cluster counts by a margin of 1 % and 10 ms.
+Two countdowns run on CLOCK_BOOTTIME, and the lease is lost when either ends:
+- The ttl, from just before the last renewal was first sent. A renewal for only the grace shortens
+  this countdown, starting just before it is sent.
+- The grace, from just before the last message that the attached node answered. It runs only while a
+  node can shrink the lease.
 
-Invariant: the clock is compared before anything else is done, and a loss is never taken back.
+Each countdown is shorter than the cluster's by a margin of 1 % plus 10 ms.
 
-There is no lock, so that a signal handler may look at a lease, too. Only the loop's thread moves
-the ends; any thread may find or declare the loss.
+Invariant: the clock is checked before anything else, and a loss is final.
+
+There is no lock, so that a signal handler can check a lease too. Only the loop's thread changes the
+deadlines. Any thread may detect or declare the loss.
 """
 
 from __future__ import annotations
@@ -21,67 +23,66 @@ from typing import Callable
 from holdfast._engine import boottime, task
 
 _TICK = 0.1
-"""Longest sleep between two looks at the clock, in seconds."""
+"""Longest sleep between two checks of the clock, in seconds."""
 _MARGIN = 0.01
-"""What a client's clock and the cluster's may differ by at any ttl; 1 % comes on top."""
+"""Allowed difference between the client's and the cluster's clock, plus 1 % of the ttl."""
 
 
 class Loss(enum.Enum):
-    """How a lease came to its end."""
+    """How a lease ended."""
 
     EXPIRED = "expired"
     """It was not renewed in time, as far as its holder can tell."""
     ENDED = "ended"
     """The cluster said that it has ended: the master was made inactive, or its installation opened
-    another lease. Or another cluster has replaced it."""
+    another lease. Or the cluster itself was replaced."""
     CLOSED = "closed"
-    """Its holder closed it; or this is a child process, and it is its parent's."""
+    """Its holder closed it, or this is a forked child and the lease belongs to the parent."""
 
 
 RENEWAL_MIN = 0.001
-"""How long before its end a lease is no longer worth a renewal, in seconds, so that none is sent
-after it."""
+"""A lease with less time left than this, in seconds, is not renewed, so that no renewal is sent
+after it ends."""
 _PAUSE_MAX = 0.5
 """Longest pause after a renewal that failed early, in seconds."""
 
 
 def pause(ttl: float) -> float:
-    """How long to wait after a call about a lease failed, in seconds.
+    """How long to wait after a lease call failed, in seconds.
 
-    Often enough for several tries in what a third of the ttl leaves.
+    The pause is short enough for several retries in the last two thirds of the ttl.
     """
     return min(ttl / 20, _PAUSE_MAX)
 
 
 def counted(ttl: float) -> float:
-    """How much of a lease its holder counts on, in seconds."""
+    """The part of a ttl that the holder relies on, in seconds."""
     return max(0.0, ttl - ttl / 100 - _MARGIN)
 
 
 class Life:
-    """How long one lease lasts by its holder's own count, and whether it is over.
+    """Tracks how long a lease lasts by its holder's clock, and whether it is lost.
 
     Args:
         until: when it ends, on CLOCK_BOOTTIME.
-        clock: the present moment on CLOCK_BOOTTIME.
+        clock: returns the current time on CLOCK_BOOTTIME.
     """
 
     def __init__(self, until: float, clock: Callable[[], float] = boottime.now) -> None:
         self._clock = clock
-        # The end of the lease's count, and that of the connection's, if there is one. Replaced
-        # together.
+        # The ttl deadline and the optional grace deadline. They are replaced together.
         self._ends: tuple[float, float | None] = (until, None)
         # How and when it was lost. One entry at most: `setdefault` keeps the first.
         self._over: dict[None, tuple[Loss, float]] = {}
         self._pid = os.getpid()
         self.lost: task.Signal[Loss] = task.Signal()
-        """Told once the loss is known; ``holdfast._keeper`` looks in time."""
+        """Fires once the loss is known. ``holdfast._keeper`` checks the clock regularly."""
 
     def loss(self) -> Loss | None:
-        """Whether the lease is lost at this moment, and how. Looks at the clock."""
+        """Checks the clock and returns how the lease was lost, or None if it is live."""
         if os.getpid() != self._pid:
             return Loss.CLOSED
-        # The clock first: an end that was read before a long pause may have moved since.
+        # Read the clock first: a deadline read before a long pause may be stale.
         now, until = self._clock(), self.until
         if now >= until:
             self._over.setdefault(None, (Loss.EXPIRED, until))
@@ -93,40 +94,40 @@ class Life:
 
     @property
     def until(self) -> float:
-        """When it is lost if nothing is heard any more, or when it was lost."""
+        """When the lease will be lost without further answers, or when it was lost."""
         if self._over:
             return self._over[None][1]
         until, graced = self._ends
         return until if graced is None else min(graced, until)
 
     def remaining(self) -> float:
-        """How long it lasts from here if nothing is heard any more, in seconds."""
+        """Seconds until the lease is lost without further answers."""
         return max(0.0, self.until - self._clock())
 
     def extend(self, until: float) -> bool:
-        """Moves the end, unless the lease is lost by now; returns whether it did."""
+        """Extends the ttl deadline unless the lease is lost. Returns whether it is live."""
         return self._move(max(self._ends[0], until), self._ends[1])
 
     def shorten(self, until: float) -> bool:
-        """Moves the end up, unless it is sooner anyway or the lease is lost; whether it lives."""
+        """Caps the ttl deadline unless the lease is lost. Returns whether it is live."""
         return self._move(min(self._ends[0], until), self._ends[1])
 
     def attach(self, until: float) -> None:
-        """From here on a node can shrink the lease, and has not before this count began."""
+        """Starts the grace countdown, unless it is running: a node can now shrink the lease."""
         if self._ends[1] is None:
             self._ends = (self._ends[0], until)
 
     def prove(self, until: float) -> None:
-        """Moves the end of the connection's count, unless the lease is lost by now."""
+        """Extends the grace deadline unless the lease is lost."""
         own, graced = self._ends
         self._move(own, None if graced is None else max(graced, until))
 
     def detach(self) -> None:
-        """No node can shrink the lease as it is now, unless it is lost by now."""
+        """Stops the grace countdown unless the lease is lost: no node can shrink it now."""
         self._move(self._ends[0], None)
 
     def end(self, how: Loss) -> None:
-        """It is over, if it is not already."""
+        """Marks the lease as lost, unless it already is."""
         if self.loss() is None:
             self.lost.tell(self._over.setdefault(None, (how, self._clock()))[0])
 
@@ -140,7 +141,7 @@ class Life:
             await self.lost.wait(min(left, _TICK))
 
     def _move(self, until: float, graced: float | None) -> bool:
-        """Sets the ends, unless the lease is lost by now; returns whether it did."""
+        """Sets both deadlines unless the lease is lost. Returns whether it is live."""
         if self.loss() is None:
             self._ends = (until, graced)
         return not self._over and os.getpid() == self._pid

@@ -1,13 +1,13 @@
-"""The one thread on which a process's coroutines, connections and timers run.
+"""The one thread that runs a process's coroutines, connections and timers.
 
 Invariants:
-- There is at most one loop a process, started by the first call. A child process that was forked
-  has none of its parent's: their file descriptors are closed in the child at once, so that the
-  other side notices when the parent dies, and a new loop is made when one is needed.
-- Callbacks run on this thread, one at a time. What they raise is logged, and ends nothing else.
+- A process has at most one loop, started by the first call. A forked child closes the inherited
+  loop's file descriptors at once, so that peers notice when the parent dies. It starts a new loop
+  when it needs one.
+- Callbacks run on this thread, one at a time. Their exceptions are logged and affect nothing else.
 - Other threads hand work over without a lock, so a signal handler or the garbage collector may
   interrupt them anywhere. Signal handlers never run on this thread.
-- When the interpreter ends and has stopped this thread, a thread that waits does its work.
+- Once interpreter shutdown has stopped this thread, a waiting thread runs the loop instead.
 """
 
 from __future__ import annotations
@@ -35,23 +35,23 @@ Callback = Callable[[], None]
 T = TypeVar("T")
 
 _SWEEP_MIN = 512
-"""So many cancelled timers are left lying before they are swept out."""
+"""Minimum number of cancelled timers before they are swept."""
 _TIMER_MAX = 1e12
-"""Longest time of a timer, in seconds: never, but a float."""
+"""Longest timer delay, in seconds: effectively never, but finite."""
 _SLEEP_MAX = 3600.0
 """Longest sleep, in seconds; ``epoll`` refuses more than 24 days."""
 _SIGNAL_SECONDS = 0.2
-"""How often the waiting main thread looks for signals, in seconds. A signal does not wake it if it
-comes just before the wait, or goes to another thread."""
+"""How often the waiting main thread checks for signals, in seconds. A signal does not wake it if it
+arrives just before the wait, or on another thread."""
 _LAST_CALL_SECONDS = 10.0
-"""Longest wait while the interpreter ends, in seconds: modules that it has emptied may never
-answer."""
+"""Longest wait during interpreter shutdown, in seconds. Once modules are torn down, a call may
+never finish."""
 _REST_SECONDS = 0.1
 """How long the exit waits for the thread to finish its round, in seconds."""
 
 
 class Timer:
-    """A callback to come."""
+    """A scheduled callback."""
 
     __slots__ = ("_callback", "_loop")
 
@@ -60,7 +60,7 @@ class Timer:
         self._callback: Callback | None = callback
 
     def cancel(self) -> None:
-        """It will not go off, unless it is doing so already."""
+        """Cancels the callback, unless it is already running."""
         if self._callback is not None:
             self._callback = None
             self._loop.note_cancelled()
@@ -100,30 +100,30 @@ class Loop:
         self._watched: dict[int, _Freed] = {}
         self._numbers = itertools.count()
         self._cancelled = 0
-        # Between two rounds. Set before the last look at `_soon`, so that no callback is missed.
+        # True between rounds. Set before the last check of `_soon`, so that no callback is missed.
         self._is_asleep = True
         self._is_started = False
         self._is_abandoned = False
-        # The thread that runs it. One entry at most: of two that were started, one ends at once.
+        # The loop's thread. One entry at most: if two threads start, one exits at once.
         self._thread: dict[None, int] = {}
         self._native_id: int | None = None
 
     def call_soon(self, callback: Callback) -> None:
-        """Runs the callback on the loop's thread, after those that came before it."""
+        """Runs the callback on the loop's thread, after those queued earlier."""
         if self._is_abandoned:
             return
         if not self._is_started and not sys.is_finalizing():
-            # It fails where a process may have no more threads; a later call tries again.
+            # This fails if the process is at its thread limit. A later call tries again.
             start_thread(self._run, "holdfast")
             self._is_started = True
         self._soon.append(callback)
         if self._is_asleep:
-            # A full buffer has woken it often enough.
+            # If the buffer is full, a wake-up is already pending.
             with contextlib.suppress(BlockingIOError):
                 self._waker.send(b"\0")
 
     def call_later(self, seconds: float, callback: Callback) -> Timer:
-        """Runs the callback on the loop's thread in so many seconds, by CLOCK_MONOTONIC.
+        """Runs the callback on the loop's thread after ``seconds``, by CLOCK_MONOTONIC.
 
         Raises:
             ValueError: the time is NaN.
@@ -152,7 +152,7 @@ class Loop:
         self._watched[key] = freed
 
     def note_cancelled(self) -> None:
-        """A timer has been cancelled: they are swept out when most are."""
+        """Counts a cancelled timer. They are swept once most timers are cancelled."""
         self._cancelled += 1
 
     def watch(self, sock: socket.socket, events: int, callback: Callable[[int], None]) -> None:
@@ -171,7 +171,7 @@ class Loop:
         sock.close()
 
     def abandon(self) -> None:
-        """In a child process: closes this process's copies of the parent's descriptors.
+        """Closes a forked child's copies of the parent's descriptors.
 
         Does not touch the selector's registrations, which the parent shares.
         """
@@ -200,7 +200,7 @@ class Loop:
                 time.sleep(0.1)
 
     def _stand_in(self, items: queue.SimpleQueue[T], seconds: float) -> None:
-        """Does the work of the stopped thread until there is an item, or for so many seconds."""
+        """Runs the stopped thread's loop until an item arrives or ``seconds`` pass."""
         until = time.monotonic() + seconds
         own = self._thread[None] = threading.get_ident()
         _running.add(own)
@@ -239,7 +239,8 @@ def _call(callback: Callable[..., None], *arguments: int) -> None:
 
 # The threads that run a loop.
 _running: set[int] = set()
-# By process id, so that a fork needs no lock: whatever was held then stays with the parent's loop.
+# Keyed by process id, so that a fork needs no lock: locks held at the fork stay with the parent's
+# loop.
 _loops: dict[int, Loop] = {}
 
 
@@ -258,10 +259,10 @@ def is_current() -> bool:
 
 
 def can_wait() -> bool:
-    """Whether the loop goes on while this thread waits for it.
+    """Whether the loop keeps running while this thread waits for it.
 
-    It does not if this is its own thread, or if the end of the interpreter stopped it in a round.
-    Under gevent it is a greenlet of this thread, and no wait returns once the interpreter ends.
+    It does not if this is the loop's thread, or if interpreter shutdown stopped it mid-round. Under
+    gevent the loop is a greenlet of this thread, and no wait returns during shutdown.
     """
     if is_current():
         return False
@@ -285,7 +286,7 @@ def take(items: queue.SimpleQueue[T], seconds: float | None = None) -> T:
     """Waits for an item that the loop puts into a queue, without a lock.
 
     Raises:
-        queue.Empty: there is none after so many seconds.
+        queue.Empty: no item arrived within ``seconds``.
         RuntimeError: this thread cannot wait.
     """
     check_can_wait()
@@ -303,7 +304,7 @@ def take(items: queue.SimpleQueue[T], seconds: float | None = None) -> T:
 
 
 def let_rest() -> None:
-    """Waits briefly until the loop is between two rounds, where another thread can stand in."""
+    """Waits briefly until the loop is between rounds, where another thread can take over."""
     loop = _loops.get(os.getpid())
     until = time.monotonic() + _REST_SECONDS
     while loop is not None and (loop._soon or not loop._is_asleep) and time.monotonic() < until:
@@ -311,17 +312,17 @@ def let_rest() -> None:
 
 
 def start_thread(target: Callable[[], object], name: str) -> None:
-    """Runs a function on a new daemon thread; here if the interpreter is ending.
+    """Runs a function on a new daemon thread, or on this one during interpreter shutdown.
 
     Raises:
-        RuntimeError: the process may have no more threads.
+        RuntimeError: the process is at its thread limit.
     """
 
     def launch() -> None:
         try:
             threading.Thread(target=target, name=name, daemon=True).start()
         except RuntimeError:
-            target()  # There was only room for this thread.
+            target()  # The thread limit allowed only this thread.
 
     if sys.is_finalizing():
         target()
@@ -330,8 +331,8 @@ def start_thread(target: Callable[[], object], name: str) -> None:
         _thread.start_new_thread(launch, ())
 
 
-# In a child process: what the parent had in flight. Kept, because its end would take locks that
-# threads may have held which are not here.
+# In a forked child, the parent's loops. They are kept alive, because freeing them would take locks
+# that the parent's threads may have held.
 _inherited: list[Loop] = []
 
 

@@ -1,9 +1,10 @@
-"""A write that has a number and, until it is decided, can be sent again under it.
+"""A numbered write that can be resent with the same number until it is decided.
 
 Invariants:
-- The number is kept until the write is decided or given up, whichever future was cancelled
-  meanwhile; so the cluster keeps the outcome for as long.
-- Sent again, all its copies are marked: whatever became of the first ones, it is carried out once.
+- The number stays reserved until the write is decided or abandoned, even if a future is cancelled.
+  The cluster keeps the outcome for that long.
+- All attempts of a resend are marked as resent, so the write is applied once, whatever happened to
+  earlier attempts.
 """
 
 from __future__ import annotations
@@ -26,10 +27,11 @@ if TYPE_CHECKING:
 
 
 class Pending(Generic[Req, Res]):
-    """See the module. Made by ``Engine.begin``; one :meth:`send` at a time.
+    """A numbered write, made by ``Engine.begin``. Only one :meth:`send` may run at a time.
 
-    While it is undecided its request must not be changed. One that is forgotten is given up. It is
-    the process's that began it: a session never crosses a fork.
+    Its request must not be changed while it is undecided. It is abandoned when it is
+    garbage-collected. It belongs to the process that began it, because a session never crosses a
+    fork.
     """
 
     def __init__(
@@ -45,40 +47,40 @@ class Pending(Generic[Req, Res]):
 
     @property
     def is_decided(self) -> bool:
-        """Whether sending it again could tell nothing new.
+        """Whether resending could reveal nothing new.
 
-        It was answered, was definitely not applied, was given up, or its session is gone.
+        True if the write was answered, definitely not applied or abandoned, or its session is gone.
         """
         return self._seq.is_over
 
     @property
     def is_cluster_gone(self) -> bool:
-        """Whether the client has changed over to another cluster, where this was never applied."""
+        """Whether the client has switched to another cluster, where this was never applied."""
         return self._runtime.is_astray(self._seq.session.cluster)
 
     def send(self, *, deadline: float | None = None, budget: float | None = None) -> Future[Res]:
-        """Sends it until it is answered or the deadline passes; again and again until decided.
+        """Sends the write until it is answered or the deadline passes. Repeatable until decided.
 
-        A write that stays open holds up no others: they go on in a new session.
+        An undecided write does not block others: they continue in a new session.
 
         Args:
-            deadline: how long this attempt may take, in seconds; the engine's by default.
-            budget: after so many seconds, if certainly no copy has been carried out or may yet be,
-                ends with ``NotApplied``; else goes on until the deadline.
+            deadline: the time-out of this send, in seconds; the engine's by default.
+            budget: after this many seconds, raises ``NotApplied`` if no attempt has been or can
+                still be applied. Otherwise the send continues until the deadline.
 
         Raises:
             OutcomeUnknown: it may have been applied, or may still be; send it again. If
-                :attr:`is_decided` is then true its session is gone, and nobody will ever tell.
+                :attr:`is_decided` is then true, its session is gone and the outcome stays unknown.
             NotApplied: it was definitely not applied, and is decided.
-            OtherCluster: the client has changed over to another cluster. It was definitely not
-                applied, and is decided.
+            OtherCluster: the client has switched to another cluster. It was definitely not applied,
+                and is decided.
             Refused: the cluster refused it, and it is decided.
         """
         whole = Deadline(self._deadline if deadline is None else deadline)
         return task.start(lambda: self._send_within(budget, whole))
 
     def give_up(self) -> None:
-        """Gives its number back; an unknown outcome stays unknown. On the loop's thread only."""
+        """Releases the number. An unknown outcome stays unknown. On the loop's thread only."""
         self._seq.give_up()
 
     async def _send_within(self, budget: float | None, deadline: Deadline) -> Res:
@@ -91,8 +93,8 @@ class Pending(Generic[Req, Res]):
                         raise
             return await self.run(Run.ONLY, deadline)
         finally:
-            # Also when the future was cancelled: an open write's number would hold up the 256th
-            # one after it.
+            # This also runs on cancellation. An undecided write would block the 256th write after
+            # it.
             if not self.is_decided:
                 self._runtime.sessions.leave(self._seq.session)
 
@@ -103,7 +105,7 @@ class Pending(Generic[Req, Res]):
         if os.getpid() != self._runtime.pid:
             raise ValueError("a write is sent again only by the process that began it")
         nth = Run.FURTHER if self._may_have_left else nth
-        # Should this be cancelled.
+        # Set before sending, in case this is cancelled.
         self._may_have_left = True
         session = self._seq.session
         deadline = deadline.at_most(session.call_seconds_max)

@@ -1,17 +1,15 @@
-"""Many calls on one stream of a connection: what comes up at the same moment shares a message.
+"""Multiplexes calls on one stream of a connection, and batches concurrent calls into a message.
 
-A stream is opened with the first call and lives as long as its connection. A call goes at once when
-nothing else is on the stream; what comes up while something is goes together, on the loop's next
-round. A node that ends the stream, or loses it, leaves the calls on it unanswered: they count as
-lost, and further copies are sent (``copies``).
+The first call opens the stream, which lives as long as its connection. A call on an idle stream is
+sent at once. Otherwise calls are batched and sent in the loop's next round. If the stream ends or
+breaks, its unanswered calls count as lost and are retried (``attempts``).
 
-A node that does not know such streams gets each call by itself.
+A node that does not support these streams gets each call separately.
 
-A stream names the cluster that its calls are for, and the node looks at that when it is opened; so
-calls for another cluster, or the first ones, which are for none, have a stream of their own.
+A stream names the cluster that its calls are for, and the node checks that when the stream opens.
+So calls for another cluster use a separate stream, as do the first calls, which name no cluster.
 
-Invariant: a call that was put on the stream gets an answer, or the status that the stream ended
-with.
+Invariant: every call on the stream gets either an answer or the stream's final status.
 """
 
 from __future__ import annotations
@@ -30,32 +28,31 @@ if TYPE_CHECKING:
 
 _PATH = "/holdfast.v1.Pipeline/Exchange"
 _CALLS_MAX = 256
-"""How many calls may be on one stream, as many as a node works on; more go by themselves."""
+"""Most calls on one stream, equal to the node's limit. Further calls are sent separately."""
 _REQUEST_BYTES_MAX = 64 << 10
-"""Longest request that goes on a stream, in bytes: those behind it wait for it."""
+"""Largest request on a shared stream, in bytes. Later calls have to wait for it."""
 _MESSAGE_CALLS_MAX = 64
-"""How many calls go into one message at most."""
+"""Most calls in one message."""
 
 
 class Pipeline:
-    """The stream of one connection. Any thread may use it."""
+    """The shared stream of one connection. Thread-safe."""
 
     def __init__(self, loop: Loop, link: Link) -> None:
         self._loop = loop
         self._link = link
-        # Held for a few moves, never while anybody is told. Taken before the connection's.
+        # Held briefly, never during callbacks. Taken before the connection's lock.
         self._lock = threading.Lock()
         self._exchange: _Exchange | None = None
-        self._is_unknown = False  # to the node
+        self._is_unknown = False  # the node does not support pipelines
 
     def call(
         self, path: str, seconds: float, request: bytes, cluster: str = ""
     ) -> Future[bytes] | None:
-        """Makes a call on the stream; None if it is to go by itself.
+        """Makes a call on the stream. Returns None if it must be sent separately.
 
-        ``cluster`` is the only one that may carry it out; empty: any.
-
-        Cancelling the future tells the node nothing: it carries the call out, for nobody.
+        ``cluster`` is the only cluster that may serve it; empty means any. Cancelling the future
+        does not notify the node, which still carries out the call.
 
         Raises:
             Status: it was not carried out, as far as the node or the connection can tell.
@@ -81,7 +78,7 @@ class Pipeline:
                 exchange.finish()
 
     def flush_soon(self, exchange: _Exchange) -> None:
-        """What has been put on the stream goes on the loop's next round."""
+        """Sends the queued calls in the loop's next round."""
 
         def flush() -> None:
             with self._lock:
@@ -90,17 +87,17 @@ class Pipeline:
         self._loop.call_soon(flush)
 
     def take(self, exchange: _Exchange, number: int) -> Future[bytes] | None:
-        """The future of a call that has its answer; None if it was given up."""
+        """Removes and returns the future of an answered call; None if it was abandoned."""
         with self._lock:
             owed = exchange.owed.pop(number, None)
         return None if owed is None else owed[0]
 
     def end(self, exchange: _Exchange, status: rpc.Status) -> None:
-        """The stream has ended: the calls on it will not be answered."""
+        """Handles the end of the stream, whose remaining calls will not be answered."""
         with self._lock:
             exchange.has_ended = True
             owed, exchange.owed = exchange.owed, {}
-            # Of the calls on it a node says that they are unknown, never of the stream.
+            # An unknown call gets its own status, so this one means that pipelines are unknown.
             self._is_unknown |= status.code == rpc.UNIMPLEMENTED and not status.is_local
         for answer, path, seconds, request in owed.values():
             if self._is_unknown:
@@ -120,7 +117,7 @@ _Owed = tuple["Future[bytes]", str, float, bytes]
 
 
 class _Exchange:
-    """A stream, the calls on it that have no answer yet, and those that have not gone yet."""
+    """A stream with its unanswered and unsent calls."""
 
     def __init__(self, pipeline: Pipeline, cluster: str) -> None:
         self.cluster = cluster
@@ -132,10 +129,10 @@ class _Exchange:
         self.owed: dict[int, _Owed] = {}
         self.has_ended = False
 
-    # What follows is called with the pipeline's lock held.
+    # The methods below are called with the pipeline's lock held.
 
     def open(self, link: Link) -> bool:
-        """Opens it; false if the connection takes no more."""
+        """Opens the stream. Returns False if the connection accepts no new streams."""
         headers = link.headers.block(_PATH, None, self.cluster)
         self._stream = link.connection.open(headers, self, None)
         self.has_ended = self._stream is None
@@ -160,7 +157,7 @@ class _Exchange:
         return answer
 
     def flush(self) -> None:
-        """Sends what has been put on it."""
+        """Sends the queued calls."""
         if self._stream is None or self.has_ended:
             return
         queue, self._queue = self._queue, []
@@ -169,12 +166,12 @@ class _Exchange:
             self._stream.send(rpc.enveloped(message.SerializeToString()), is_last=False)
 
     def finish(self) -> None:
-        """No more calls come; those that are on it are answered."""
+        """Closes the sending side. Calls already on the stream are still answered."""
         self.flush()
         if self._stream is not None and not self.has_ended:
             self._stream.send(b"", is_last=True)
 
-    # What follows is called by the connection, on the loop's thread; see `http2.Handler`.
+    # The connection calls the methods below, on the loop's thread; see `http2.Handler`.
 
     def on_headers(self, fields: list[tuple[bytes, bytes]]) -> None:
         self._incoming.take_headers(fields)

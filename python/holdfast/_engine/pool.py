@@ -1,16 +1,16 @@
-"""The endpoints of one cluster, and which of them to ask next.
+"""The endpoints of one cluster, and which of them to try next.
 
-The first cluster that answers is the client's. When another one has replaced it, the client changes
-over: most of the configured endpoints belong to the new cluster, one of them at least belonged to
-the old one, and the old one answers nowhere. As long as it may only be out of reach, the client
+The client uses the first cluster that answers. It switches when another cluster has replaced that
+one: most configured endpoints belong to the new cluster, at least one of them belonged to the old
+one, and the old one answers nowhere. While the old cluster may merely be unreachable, the client
 stays with it.
 
 Invariants:
-- A hint of an older term never replaces one of a newer term.
-- Answers of any other cluster are thrown away: sessions, ids and revisions of two clusters mean
-  nothing to each other.
-- A client never goes back to a cluster that it has left. So it does not hop between two clusters
-  that share an address, say behind a load balancer.
+- A leader hint from an older term never replaces one from a newer term.
+- Answers from other clusters are discarded, because sessions, ids and revisions are only meaningful
+  within one cluster.
+- A client never returns to a cluster that it has left. So it does not hop between two clusters that
+  share an address, for example behind a load balancer.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("holdfast")
 
 _ENDPOINTS_MAX = 64
-"""Most endpoints that are remembered. A cluster has a handful of nodes; more means that nodes come
-and go, and the learned ones that no longer answer are replaced."""
+"""Most endpoints remembered. A cluster has only a few nodes, so more endpoints mean that nodes come
+and go. Learned endpoints that no longer answer are then replaced."""
 _LEFT_MAX = 64
-"""Most clusters that are remembered as left: more than a test environment forms in a day."""
+"""Most former clusters remembered: more than a test environment creates in a day."""
 
 
 class ForeignClusterError(Exception):
@@ -49,12 +49,12 @@ class ForeignClusterError(Exception):
 
 
 class Pool:
-    """See the module. For the loop's thread; any thread may ask :meth:`is_astray`.
+    """The endpoints of one cluster. Loop thread only, except for :meth:`is_astray`.
 
     Args:
-        loop: of the connections.
+        loop: runs the connections.
         addresses: the configured endpoints; if empty, those in the credential file.
-        parent: the pool of the process that this one was forked from: its ids are still in use.
+        parent: after a fork, the parent process's pool, whose ids are still in use.
         credential: the path of the credential file; None for plain text.
     """
 
@@ -69,9 +69,9 @@ class Pool:
         self.cluster = ""
         """The cluster that the client talks to; empty until a node has answered."""
         self.told: Told | None = None
-        """What that cluster has told the client; None until it has replaced another one."""
+        """The ids that the cluster has returned; None unless it has replaced another cluster."""
         self.token_changes = 0
-        """How often the credential file had another token than before."""
+        """How often the token in the credential file has changed."""
         self.latencies = Latencies()
         self._path = credential
         self._credential: Credential | None = None
@@ -81,7 +81,7 @@ class Pool:
         self._leader_term = 0
         self._last_good: str | None = None
         self._left: deque[str] = deque(maxlen=_LEFT_MAX)
-        # Endpoints that answered for another cluster, and have not been complained about.
+        # Endpoints that answered for another cluster and have not been logged yet.
         self._strangers: list[Endpoint] = []
         self.endpoint_check = EndpointCheck(self)
         if parent is not None:
@@ -90,10 +90,10 @@ class Pool:
             self._add(address, is_learned=False)
 
     def in_order(self) -> list[Endpoint]:
-        """All endpoints, the one to ask first in front.
+        """All endpoints, in the order to try them.
 
-        The leader, then who last carried out a call, then the others as configured; those that
-        failed lately behind all others.
+        The leader is first, then the last endpoint that served a call, then the others as
+        configured. Endpoints that failed recently are last.
         """
         return sorted(
             self._endpoints,
@@ -105,7 +105,7 @@ class Pool:
         )
 
     def best(self) -> Endpoint | None:
-        """The leader, if that is known, connected, and behaves: then there is nothing to sort."""
+        """The leader if it is known, connected and not avoided. This saves sorting."""
         leader = self._leader
         for endpoint in self._endpoints:
             if endpoint.address == leader:
@@ -113,7 +113,7 @@ class Pool:
         return None
 
     def faults(self) -> dict[str, str] | None:
-        """What is wrong with each endpoint, if there is no way to use any of them.
+        """The fault of each endpoint if all are unusable; otherwise None.
 
         Raises:
             AccessDenied: the endpoints are those of a credential file, which cannot be used.
@@ -135,16 +135,16 @@ class Pool:
         return [endpoint for endpoint in self._endpoints if not endpoint.is_learned]
 
     def answered(self) -> Endpoint | None:
-        """One at which the client's cluster has answered."""
+        """An endpoint where the client's cluster has answered."""
         there = (one for one in self._endpoints if one.cluster and one.cluster == self.cluster)
         return next(there, None)
 
     def forget_cluster(self) -> None:
-        """The next answer decides anew which cluster is the client's."""
+        """Lets the next answer choose the client's cluster again."""
         self.cluster = ""
 
     def observe(self, source: Endpoint, header: Header, *, has_answered: bool) -> None:
-        """Takes in what a node says about the cluster, and whether it carried the call out.
+        """Records a node's response header, and whether the node carried out the call.
 
         Raises:
             ForeignClusterError: it is a node of another cluster.
@@ -163,7 +163,7 @@ class Pool:
             self._leader_term = header.term
 
     def hear(self, source: Endpoint, said: Answer) -> Answer:
-        """Takes in what a node said of a call that it did not carry out; what that is worth."""
+        """Records a node's answer to a failed call, and reinterprets it if the node is foreign."""
         if said.header is not None:
             try:
                 self.observe(source, said.header, has_answered=False)
@@ -177,16 +177,17 @@ class Pool:
             endpoint.close()
 
     def is_astray(self, cluster: str | None) -> bool:
-        """Whether a call that is for this cluster alone can never be carried out."""
+        """Whether a call bound to this cluster can never be carried out."""
         return bool(cluster and self.cluster) and cluster != self.cluster
 
     def cluster_of(self, request: Message, cluster: str | None = None) -> str | None:
-        """The only cluster that a request may go to; None: whichever the client talks to.
+        """The only cluster that may serve a request; None for the client's current one.
 
-        That is ``cluster``, if given, and else the present one if the request carries ids.
+        That is ``cluster`` if given, or else the current cluster if the request carries ids.
 
         Raises:
-            OtherCluster: its ids are of a cluster that was replaced, as far as ``told`` can tell.
+            OtherCluster: its ids come from a cluster that was replaced, as far as ``told`` can
+                tell.
         """
         ids = ids_of(request)
         if self.told is not None and not self.told.has(ids):
@@ -196,7 +197,7 @@ class Pool:
         return self.cluster or None
 
     def _read_credential(self) -> Credential | None:
-        """Reads the file, and takes in what has changed in it."""
+        """Reads the credential file and applies any changes."""
         if self._path is None:
             return None
         credential = Credential.read(self._path)
@@ -213,7 +214,7 @@ class Pool:
         return credential
 
     def _take_in(self, source: Endpoint, cluster: str) -> None:
-        """Another cluster than the client's has answered."""
+        """Handles an answer from a cluster other than the client's."""
         is_new, source.cluster = cluster != source.cluster, cluster
         if not self.cluster:
             self.cluster = cluster
@@ -226,7 +227,7 @@ class Pool:
             raise ForeignClusterError(self._belonging(source))
 
     def _complain(self) -> None:
-        """The client's cluster lives, and so does another one."""
+        """Warns about endpoints of another cluster, now that the client's is known to be alive."""
         for source in self._strangers:
             what = self._belonging(source)
             log.warning("%s %s; use endpoints of one cluster only", source.address, what)
@@ -236,17 +237,17 @@ class Pool:
         return f"belongs to cluster {source.cluster}, but this client uses cluster {self.cluster}"
 
     def _is_replaced_by(self, cluster: str) -> bool:
-        """Whether another cluster is where the client's was, and that one nowhere."""
+        """Whether ``cluster`` has replaced the client's cluster."""
         family = cluster.split("-")[3:]
         if family and family == self.cluster.split("-")[3:]:
-            # One was recovered from the other, and has the higher id.
+            # One was recovered from the other. The recovered one has the higher id.
             return cluster > self.cluster and cluster not in self._left
         there = [endpoint for endpoint in self._endpoints if endpoint.cluster == cluster]
         configured = [endpoint for endpoint in self._endpoints if not endpoint.is_learned]
         return (
             cluster not in self._left
             and any(endpoint.own_cluster == self.cluster for endpoint in there)
-            # Of the others the rest might be a quorum that is out of reach for a moment.
+            # Without a majority, the rest might be a quorum that is briefly unreachable.
             and 2 * sum(endpoint in there for endpoint in configured) > len(configured)
             and all(endpoint in there or endpoint.is_avoided for endpoint in self._endpoints)
         )
@@ -268,7 +269,7 @@ class Pool:
             learned = [endpoint for endpoint in self._endpoints if endpoint.is_learned]
             if not learned and is_learned:
                 return
-            # Without a stale one the oldest learned one goes; the configured ones always stay.
+            # Evict a stale learned endpoint, or else the oldest learned one. Configured ones stay.
             stale = [endpoint for endpoint in learned if endpoint.is_avoided] or learned
             for endpoint in stale[:1]:
                 self._endpoints.remove(endpoint)

@@ -1,11 +1,11 @@
-"""The future that a thread of the program gets for work on the loop's thread.
+"""The future that a program's thread gets for work on the loop's thread.
 
 ``concurrent.futures.Future`` takes a lock in each method. A signal handler that raises may leave
-that lock taken, and one that makes a call may wait for the loop while the loop waits for the lock.
+that lock held. One that makes a call may wait for the loop while the loop waits for the lock.
 
 Invariants:
 - No method takes a lock outside the loop's thread, so each may be interrupted anywhere.
-- One atomic step decides the outcome. The loop's thread then publishes it, and calls back.
+- One atomic step decides the outcome. The loop's thread then publishes it and runs the callbacks.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _CANCELLED = _Outcome()
 
 
 class Promise(Future[T]):
-    """See the module. Only the loop's thread sets its result or exception."""
+    """A lock-free future. Only the loop's thread sets its result or exception."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -54,7 +54,7 @@ class Promise(Future[T]):
             if loop.is_current():
                 self._cancel()
             else:
-                # First, so that an interruption leaves no outcome unpublished.
+                # Schedule this first, so that an interruption leaves no outcome unpublished.
                 self.loop.call_soon(self._cancel)
         return self._outcome.setdefault(None, _CANCELLED) is _CANCELLED
 

@@ -1,9 +1,9 @@
 """gRPC calls on an HTTP/2 connection (the protocol: "gRPC over HTTP2" in grpc's documentation).
 
 Invariants:
-- A status that says *not sent* is given only for what certainly never reached the node's code:
-  nothing was written, or HTTP/2 says that the stream was not looked at.
-- A response of which a part is missing is a fault, never an empty response.
+- A status says *not sent* only if the request certainly never reached the node's code: nothing was
+  written, or HTTP/2 says that the stream was not processed.
+- A truncated response is a fault, never an empty response.
 """
 
 from __future__ import annotations
@@ -30,25 +30,25 @@ UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 12, 13, 14
 PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
 
 MESSAGE_BYTES_MAX = 260 << 20
-"""Longest message that is taken in, in bytes: 256 values of 1 MiB, the most that one read can
-return, with room for their names."""
+"""Largest accepted message, in bytes. One read returns at most 256 values of 1 MiB, plus their
+names."""
 _CLUSTER = "holdfast-cluster"
-"""The metadata that names the cluster that a call is for; any other one refuses it."""
+"""The metadata key that names a call's cluster. Any other cluster refuses the call."""
 _CLOSED = "the connection has just been closed"
 _PREFIX = struct.Struct(">BI")
 _TIMEOUT_MS_MAX = 99_999_999
-"""Longest time-out that the header can say, in milliseconds: eight digits."""
+"""Longest time-out that the header can hold, in milliseconds: eight digits."""
 
 
 class Status(Exception):
-    """How a call ended that was not carried out.
+    """The status of a call that was not carried out.
 
     Args:
         code: the gRPC status code.
-        message: text for people.
-        details: encoded ``google.rpc.Status``; only with a status that a node made.
-        is_sent: False: it certainly never reached a node's code.
-        is_local: whether this side made it, because the connection failed.
+        message: human-readable text.
+        details: encoded ``google.rpc.Status``; set only if the status came from a node.
+        is_sent: False if the call certainly never reached a node's code.
+        is_local: whether the client created the status because the connection failed.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Status(Exception):
 
 
 class Headers:
-    """The headers of one connection's requests, most of which are the same for all of them."""
+    """Builds and caches the request headers of one connection."""
 
     def __init__(self, authority: str, user_agent: str, scheme: str = "http") -> None:
         self._before = [_field(":method", "POST"), _field(":scheme", scheme)]
@@ -82,12 +82,12 @@ class Headers:
         self._blocks: dict[tuple[str, str], list[HeaderTuple]] = {}
 
     def block(self, path: str, seconds: float | None, cluster: str = "") -> list[HeaderTuple]:
-        """The headers of a call that is of use for so long.
+        """Returns the headers of a call.
 
         Args:
-            path: of the call.
-            seconds: None: for as long as it takes.
-            cluster: the only one that may carry it out; empty: any.
+            path: the call's path.
+            seconds: the time-out; None for no limit.
+            cluster: the only cluster that may serve it; empty for any.
         """
         block = self._blocks.get((path, cluster))
         if block is None:
@@ -98,7 +98,7 @@ class Headers:
         if seconds is None:
             return block
         timeout_ms = min(max(int(seconds * 1000), 1), _TIMEOUT_MS_MAX)
-        # Hardly ever the same twice: it would only push the others out of the compression's table.
+        # The value rarely repeats, so indexing it would only evict other headers from the table.
         return [*block, NeverIndexedHeaderTuple(b"grpc-timeout", b"%dm" % timeout_ms)]
 
 
@@ -107,12 +107,12 @@ def _field(name: str, value: str) -> HeaderTuple:
 
 
 def enveloped(message: bytes) -> bytes:
-    """A message as it goes on a stream: not compressed, with its length."""
+    """Frames a message for a stream: uncompressed, with a length prefix."""
     return _PREFIX.pack(0, len(message)) + message
 
 
 def _unbase64(text: str) -> bytes | None:
-    """A binary header's bytes, which may come without padding; None if there are none."""
+    """Decodes a binary header, with or without padding. None if it is empty or invalid."""
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4)) if text else None
     except binascii.Error:
@@ -120,7 +120,7 @@ def _unbase64(text: str) -> bytes | None:
 
 
 class Incoming:
-    """What has come of a response."""
+    """The part of a response received so far."""
 
     def __init__(self) -> None:
         self._http_status = ""
@@ -129,7 +129,7 @@ class Incoming:
 
     @property
     def buffered(self) -> int:
-        """How many bytes of a message are here that is not complete yet."""
+        """Number of buffered bytes of an incomplete message."""
         return len(self._buffer)
 
     def take_headers(self, fields: list[tuple[bytes, bytes]]) -> None:
@@ -140,10 +140,10 @@ class Incoming:
             self._trailers = headers
 
     def take_data(self, data: bytes) -> list[bytes]:
-        """The messages that are complete with these bytes.
+        """Buffers the bytes and returns the messages that they complete.
 
         Raises:
-            Status: it is nothing that a gRPC server sends.
+            Status: a message is compressed or too long.
         """
         buffer = self._buffer
         buffer += data
@@ -228,22 +228,22 @@ class _Unary:
 
 
 class Messages:
-    """The responses of a call that gets a stream of them, handed out one at a time.
+    """The responses of a streaming call, returned one at a time.
 
-    Those that nobody has asked for yet take room in the stream's window, so that the node waits.
+    Unread responses occupy the stream's window, which makes the node wait.
     """
 
     def __init__(self) -> None:
         self._incoming = Incoming()
         self.stream: Stream | None = None
-        """What they come on; set before anybody asks for one."""
-        # Held for a few moves: messages arrive on the loop's thread and are asked for on any.
+        """The underlying stream. Set before the first :meth:`receive`."""
+        # Held briefly. Messages arrive on the loop's thread, and any thread may read them.
         self._lock = threading.Lock()
         self._arrived: deque[tuple[bytes, int]] = deque()
         self._waiting: Future[bytes | None] | None = None
         self._end: Status | None = None
         self.has_ended = False
-        """Nothing more comes."""
+        """No more messages will arrive."""
 
     def on_headers(self, fields: list[tuple[bytes, bytes]]) -> None:
         """See :class:`http2.Handler`."""
@@ -258,7 +258,7 @@ class Messages:
             stream.cancel()
             self._finish(status)
             return
-        # What is not a whole message yet must not wait until somebody asks for it.
+        # Return the window space of an incomplete message at once, without waiting for a reader.
         room = len(data)
         with self._lock:
             for message in messages:
@@ -275,10 +275,10 @@ class Messages:
         self._finish(self._incoming.status(fault))
 
     def receive(self) -> Future[bytes | None]:
-        """The next message; None behind the last one. One at a time.
+        """The next message, or None after the last. Only one call may be pending.
 
         Raises:
-            Status: the stream ended otherwise.
+            Status: the stream ended with an error.
         """
         waiting: Future[bytes | None] = Future()
         with self._lock:
@@ -287,7 +287,7 @@ class Messages:
         return waiting
 
     def cancel(self) -> None:
-        """Ends it: a waiter gets ``CancelledError``."""
+        """Ends the stream. A waiter gets ``CancelledError``."""
         if self.stream is not None:
             self.stream.cancel()
         waiting = self._waiting
@@ -306,7 +306,7 @@ class Messages:
                 return
             self._waiting = None
             if waiting.done():
-                return  # Given up; what has arrived is for the next one who asks.
+                return  # The reader gave up. Keep the messages for the next one.
             arrived = self._arrived.popleft() if self._arrived else None
         if arrived is not None:
             message, held = arrived
@@ -320,10 +320,10 @@ class Messages:
 
 
 def stream(connection: Connection, headers: list[HeaderTuple], request: bytes | None) -> Messages:
-    """Opens a call that gets a stream of responses, with its only request or with none yet.
+    """Opens a call with a response stream, and sends its only request if one is given.
 
     Raises:
-        Status: the connection takes no more; nothing was sent.
+        Status: the connection accepts no new streams; nothing was sent.
     """
     messages = Messages()
     opened = connection.open(headers, messages, None if request is None else enveloped(request))

@@ -1,6 +1,6 @@
-"""What one engine has in one process: its connections and its session.
+"""An engine's per-process state: its connections and its session.
 
-A child process that was forked makes its own when it first calls, and never touches its parent's.
+A forked child creates its own at the first call, and never touches its parent's.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 Encode = Callable[[bool], bytes]
-"""Makes the bytes of a copy, marked as resent or not."""
+"""Encodes an attempt, marked as resent or not."""
 
 
 class Runtime:
-    """See the module.
+    """An engine's connections and session in one process.
 
-    Whatever is under way refers to it; when nothing does any more, and the engine is gone too, its
-    connections are closed.
+    The engine and all operations in progress refer to it. Its connections close when the last
+    reference is gone.
     """
 
     def __init__(
@@ -60,24 +60,24 @@ class Runtime:
         credential: str | None = None,
     ) -> None:
         self.pid = os.getpid()
-        # Kept, as long as this is, for its connections.
+        # Keeps the owner of the connections alive.
         self._connected_as = connected_as
         if connected_as is not None:
             self.pool: Pool = connected_as.pool
         else:
             self.pool = Pool(loop.here(), endpoints, parent.pool if parent else None, credential)
-            # The loop's next round comes with the next probe of a connection at the latest.
+            # This runs in the loop's next round, at the latest with the next connection probe.
             self.pool.loop.call_when_freed(self, self.pool.close)
         self.sessions = Sessions(self, session_idle)
         self.ends = Ends()
         self._token_changes = self.pool.token_changes
 
     def is_astray(self, cluster: str | None) -> bool:
-        """Whether a call that is for this cluster alone can never be carried out."""
+        """Whether a call bound to this cluster can never be carried out."""
         return self.pool.is_astray(cluster)
 
     def learn(self, answer: Res) -> Res:
-        """Has the pool remember what an answer tells, if it needs to; returns the answer."""
+        """Records the ids in an answer if the pool tracks them. Returns the answer."""
         told = self.pool.told
         if told is not None and header_of(answer).cluster_id == self.pool.cluster:
             told.take_in(answer)
@@ -91,7 +91,7 @@ class Runtime:
         cluster: str | None = None,
         reach_by: Deadline | None = None,
     ) -> Res:
-        """Makes a call that may be repeated at will."""
+        """Makes a call that is safe to repeat."""
         encoded = request.SerializeToString()
         only_cluster = self.pool.cluster_of(request, cluster)
         plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), only_cluster)
@@ -116,7 +116,7 @@ class Runtime:
             try:
                 return await pending.run(Run.ONLY, deadline)
             except OtherCluster:
-                # It certainly changed nothing in the cluster that is gone.
+                # It certainly changed nothing in the replaced cluster.
                 if only_cluster:
                     raise
             except SessionExpired:
@@ -124,13 +124,13 @@ class Runtime:
                 if token_changes == self.pool.token_changes:
                     raise
             finally:
-                # With an unknown outcome, or cancelled: the caller has no way to send it again.
+                # The outcome is unknown or the call was cancelled, and the caller cannot resend it.
                 pending.give_up()
 
     async def begin(
         self, call: Call[Req, Res], request: Req, deadline: Deadline, cluster: str | None = None
     ) -> Pending[Req, Res]:
-        """Gives a write a number; sends nothing but what opens a session."""
+        """Numbers a write without sending it. May open a session."""
         self._check(cluster)
         if self._token_changes != self.pool.token_changes:
             # A session belongs to the credential that opened it.
@@ -144,7 +144,7 @@ class Runtime:
     async def write_copies(
         self, call: Call[Req, Res], request: Req, seq: Seq, nth: Run, deadline: Deadline
     ) -> Res:
-        """Sends copies of a write under its number."""
+        """Sends attempts of a write under its number."""
 
         def encode(is_resent: bool) -> bytes:
             seq.stamp(request, is_resent=is_resent)
@@ -194,7 +194,7 @@ class Runtime:
         avoid: str | None,
         cluster: str | None = None,
     ) -> Exchange[Req, Res]:
-        """Opens a stream of requests and responses at a node, one at `avoid` only if need be."""
+        """Opens a bidirectional stream to a node. Uses `avoid` only as a last resort."""
         self._check(cluster)
         attempts, denials = {}, {}
         endpoints = sorted(self.pool.in_order(), key=lambda endpoint: endpoint.address == avoid)
@@ -213,7 +213,7 @@ class Runtime:
         raise Unavailable(summary, [attempts[address] for address in sorted(attempts)])
 
     async def _run(self, plan: Plan[R], deadline: Deadline, reach_by: Deadline | None = None) -> R:
-        """Makes a call that may be the first one: writes come behind that which opens a session."""
+        """Makes a call that may be the client's first. Writes first open a session through here."""
         endpoint_check, began = self.pool.endpoint_check, time.monotonic()
         try:
             response = await attempts.run(self.pool, plan, deadline, reach_by=reach_by)
@@ -224,7 +224,7 @@ class Runtime:
         return response
 
     def _check(self, cluster: str | None) -> None:
-        """Raises OtherCluster if a call that is for this cluster alone can never be carried out."""
+        """Raises OtherCluster if a call bound to this cluster can never be carried out."""
         if self.is_astray(cluster):
             raise other_cluster(cluster or "", self.pool.cluster)
 
@@ -247,6 +247,6 @@ class Runtime:
 
 
 def header_of(response: Message) -> ResponseHeader:
-    """The header of a response, all of which begin with one."""
+    """The header that every response has."""
     header: ResponseHeader = response.header  # type: ignore[attr-defined]
     return header

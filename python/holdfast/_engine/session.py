@@ -1,21 +1,21 @@
-"""Sessions, in which each write is carried out at most once.
+"""Sessions, which ensure that each write is carried out at most once.
 
-A session numbers its writes. The cluster keeps the outcome of every number not below
-``first_incomplete``, and so can answer a copy of a write that it has already carried out.
+A session numbers its writes. The cluster keeps the outcome of every seq from ``first_incomplete``
+on, so it can answer a repeated attempt of a write that it has already carried out.
 
 Invariants:
-- A seq is given out once, and ``first_incomplete`` is the lowest seq whose write is still worked
-  on: neither answered to its caller (an unknown outcome is an answer) nor given up by it. Once a
-  later write has told the cluster so, copies that are still on their way are refused. Only a write
-  that goes through the log tells it; so the writes after one that may have left copies behind are
-  marked as resent, until one of them is answered.
-- At most 256 seqs lie between ``first_incomplete`` and the next one.
-- A write is begun only if its session outlives the longest time that the write can take. That is
-  counted on CLOCK_BOOTTIME from before the first transmission of the last call that certainly
-  counted as use (opening or keeping the session; an answer to a write need not have come through
-  the log). The cluster's clock is never faster than ours by more than the margin.
-- A session belongs to the cluster that opened it, and its writes go to no other one. When the
-  client has changed over to another cluster, writes begin in a new session there.
+- A seq is allocated once. ``first_incomplete`` is the lowest seq whose write is still in progress:
+  neither answered to its caller (an unknown outcome is an answer) nor abandoned. Once a later write
+  reports it to the cluster, delayed attempts with lower seqs are refused. Only a write that goes
+  through the log reports it. So after a write that may have left attempts in flight, later writes
+  are marked as resent until one of them is answered.
+- At most 256 seqs lie between ``first_incomplete`` and the next seq.
+- A write begins only if its session will outlive the longest possible write. The session's age is
+  measured on CLOCK_BOOTTIME, from just before the last open or keep-alive call was first sent.
+  Writes do not count as use, because their answers may bypass the log. The cluster's clock is never
+  faster than ours by more than the margin.
+- A session's writes go only to the cluster that opened it. After the client switches clusters,
+  writes begin in a new session.
 - A write is never moved to another session, and a session never crosses a fork.
 - Only the loop's thread uses a session.
 """
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from holdfast._call import Call, Req, Res
 
     class Reader(Protocol):
-        """Makes calls that may be repeated at will."""
+        """Makes calls that are safe to repeat."""
 
         async def read(
             self,
@@ -56,13 +56,13 @@ if TYPE_CHECKING:
         ) -> Res: ...
 
         def is_astray(self, cluster: str | None) -> bool:
-            """Whether the client does not talk to this cluster (any more)."""
+            """Whether the client uses a different cluster."""
 
 
 log = logging.getLogger("holdfast")
 
 UNDECIDED_MAX = 256
-"""Most writes of one session that are undecided at a time; the cluster refuses more."""
+"""Most undecided writes in one session. The cluster refuses more."""
 
 
 class Sessions:
@@ -78,8 +78,8 @@ class Sessions:
         """A session that outlives any write that begins now.
 
         Raises:
-            NotApplied: none could be opened by the deadline.
-            Refused: the cluster opens no more.
+            NotApplied: no session could be opened by the deadline.
+            Refused: the cluster refuses to open more sessions.
         """
         while True:
             session = self._usable()
@@ -94,7 +94,7 @@ class Sessions:
             own = task.follow(opening)
             try:
                 if is_mine:
-                    return await wait(own)  # It ends by the same deadline, and knows why.
+                    return await wait(own)  # It has the same deadline and a more precise error.
                 return await task.within(deadline.remaining(), own)
             except TimeoutError:
                 raise NotApplied("not sent: cannot open a session in time") from None
@@ -104,12 +104,12 @@ class Sessions:
                     raise before_sending(error) from None
 
     def take(self) -> Session | None:
-        """Takes the session away, to end it."""
+        """Removes and returns the current session, so that the caller can close it."""
         session, self._current = self._current, None
         return session
 
     def leave(self, session: Session) -> None:
-        """Takes the session away if it is this one, and leaves it to lapse."""
+        """Stops using this session, if it is the current one, and lets it expire."""
         if self._current is session:
             self._current = None
 
@@ -120,7 +120,7 @@ class Sessions:
         if self._reader.is_astray(session.cluster):
             return None
         if session.is_due_to_be_kept():
-            # Ends by its own deadline; nobody waits for it, as the session is still good.
+            # The keep-alive has its own deadline. Do not wait for it: the session is still good.
             task.spawn(session.keep(self._reader))
         return session
 
@@ -139,13 +139,13 @@ class Sessions:
 
 
 class Session:
-    """See the module.
+    """One session and the seqs of its writes.
 
     Args:
         id_: the revision of the entry that opened it.
         idle: how long the cluster keeps it without use, in seconds.
-        used: on CLOCK_BOOTTIME, before it was opened.
-        cluster: that opened it; empty if the node did not say.
+        used: a time on CLOCK_BOOTTIME just before it was opened.
+        cluster: the cluster that opened it; empty if the node did not say.
     """
 
     def __init__(self, id_: int, idle: float, used: float, cluster: str = "") -> None:
@@ -156,10 +156,9 @@ class Session:
         self._is_being_kept = False
         self._is_gone = False
         self._next = 1
-        self._open: list[int] = []  # a heap of seqs given out, of which `_closed` are answered
+        self._open: list[int] = []  # a heap of allocated seqs; those in `_closed` are answered
         self._closed: set[int] = set()
-        # Seqs below it may have left copies behind of which the cluster may not know that they are
-        # over.
+        # Seqs below this may have attempts in flight that the cluster does not know are abandoned.
         self._strays_below = 0
         self._waiting: deque[Future[None]] = deque()
         # Appended to by the garbage collector, which may run on any thread at any moment.
@@ -172,23 +171,23 @@ class Session:
         return self.idle / 2
 
     def is_good_for_a_write(self) -> bool:
-        """Whether it outlives a write that begins now.
+        """Whether the session will outlive a write that begins now.
 
-        What the longest write leaves of the idle time, less a margin of 1 % and 10 ms for clocks
-        that differ, is the age up to which one may begin.
+        Its age must be below the idle time, minus the longest write, minus a margin of 1 % and 10
+        ms for clock drift.
         """
         age_max = self.idle - self.call_seconds_max - self.idle / 100 - 0.01
         return not self._is_gone and boottime.now() - self._used < age_max
 
     def is_due_to_be_kept(self) -> bool:
-        """Whether a sign of life is due; true once for each."""
+        """Whether a keep-alive is due. Returns True only once per keep-alive."""
         if self._is_being_kept or boottime.now() - self._used < self.idle / 3:
             return False
         self._is_being_kept = True
         return True
 
     async def keep(self, reader: Reader) -> None:
-        """Gives a sign of life."""
+        """Sends a keep-alive."""
         began = boottime.now()
         request = KeepSessionRequest(context=WriteContext(session_id=self.id))
         try:
@@ -200,7 +199,7 @@ class Session:
             if error.is_session_gone:
                 self.mark_gone()
             else:
-                # It lapses unless a later attempt fares better; then a new one is opened.
+                # Unless a later keep-alive succeeds, the session expires and a new one is opened.
                 log.debug("cannot keep session %d alive: %s", self.id, error)
         finally:
             self._is_being_kept = False
@@ -210,10 +209,10 @@ class Session:
         self._is_gone = True
 
     async def allot(self, deadline: Deadline) -> Seq:
-        """The number of a new write; waits while too many are undecided.
+        """Allocates the seq of a new write. Waits while too many writes are undecided.
 
         Raises:
-            NotApplied: too many still were at the deadline.
+            NotApplied: too many were still undecided at the deadline.
         """
         while True:
             if self._next - self._first_incomplete() < UNDECIDED_MAX:
@@ -227,11 +226,11 @@ class Session:
                 raise NotApplied(message) from None
             except CancelledError:
                 if not moved.cancelled():
-                    self._let_in(1)  # It was told that there is room, which is another one's now.
+                    self._let_in(1)  # Pass the wake-up on to the next waiter.
                 raise
 
     def context(self, seq: Seq, *, is_resent: bool) -> WriteContext:
-        """What a copy carries that is sent at this moment."""
+        """The context for an attempt that is sent now."""
         first_incomplete = self._first_incomplete()
         return WriteContext(
             session_id=self.id,
@@ -241,20 +240,20 @@ class Session:
         )
 
     def finish(self, seq: Seq, *, is_decided: bool, was_carried_out: bool) -> None:
-        """A write is over; see :class:`Seq`."""
+        """Finishes a write; see :class:`Seq`."""
         before = self._first_incomplete()
         self._close(seq, is_decided=is_decided, was_carried_out=was_carried_out)
         room = self._first_incomplete() - before
         self._let_in(room)
 
     def give_up_with(self, owner: object, seq: Seq) -> None:
-        """The write is over when its owner is garbage, since nobody can ask about it then."""
-        # The callback is no Python code, in which a KeyboardInterrupt would be lost.
+        """Abandons the write when its owner is garbage-collected and so cannot resend it."""
+        # The callback is not Python code, in which a KeyboardInterrupt would be lost.
         self._owners[seq.number] = reference = _Owner(owner, self._forgotten.append)
         reference.seq = seq
 
     def _let_in(self, room: int) -> None:
-        """Tells so many of those who wait that there is room."""
+        """Wakes up to ``room`` waiters."""
         ready: list[Future[None]] = []
         while self._waiting and len(ready) < room:
             moved = self._waiting.popleft()
@@ -268,7 +267,7 @@ class Session:
         self._owners.pop(seq.number, None)
         if not is_decided:
             self._strays_below = max(self._strays_below, seq.number + 1)
-        # A node may have refused it by itself, and then the log knows nothing of it.
+        # A node may have refused it locally, without a log entry.
         elif was_carried_out and seq.told is not None and seq.told >= self._strays_below:
             self._strays_below = 0
 
@@ -299,13 +298,13 @@ class _Owner(weakref.ref):  # type: ignore[type-arg] # Python 3.9 cannot say of 
 
 
 class Seq:
-    """The number of one write, taken until the write is answered or given up.
+    """The number of one write, reserved until the write is answered or abandoned.
 
     Args:
-        session: the session that gave it out.
+        session: the session that allocated it.
         number: unique in the session.
-        told: set if all its copies go through the log: the first incomplete seq when it was given
-            out, which it tells the cluster at least.
+        told: set if all its attempts go through the log. It is ``first_incomplete`` at allocation;
+            the write reports at least this value to the cluster.
     """
 
     __slots__ = ("is_over", "number", "session", "told")
@@ -317,11 +316,11 @@ class Seq:
         self.is_over = False
 
     def decide(self, *, was_carried_out: bool) -> None:
-        """The write is over, with a certain result."""
+        """Finishes the write with a known outcome."""
         self._finish(is_decided=True, was_carried_out=was_carried_out)
 
     def give_up(self) -> None:
-        """The write is over, and copies of it may still be on their way."""
+        """Abandons the write. Its attempts may still be in flight."""
         self._finish(is_decided=False, was_carried_out=False)
 
     def _finish(self, *, is_decided: bool, was_carried_out: bool) -> None:
@@ -336,14 +335,14 @@ class Seq:
 
 
 def before_sending(error: HoldfastError) -> HoldfastError:
-    """The error of a write that failed in a call that had to come before it."""
+    """Converts the error of a preparatory call into the error of the unsent write."""
     if isinstance(error, Unavailable):
         return NotApplied(error.summary, error.attempts, error.header)
     return error
 
 
 async def _open(reader: Reader, idle: float, deadline: Deadline) -> Session:
-    """Opens a session. Repeating that does no harm: a session too many lapses by itself."""
+    """Opens a session. Safe to repeat, because an unused session expires."""
     began = boottime.now()
     request = OpenSessionRequest(idle_ms=arguments.milliseconds("session_idle", idle))
     opened = await reader.read(calls.OPEN_SESSION, request, deadline)

@@ -1,7 +1,7 @@
-"""Responses that come in parts, and requests that go out in parts.
+"""Streamed responses and requests.
 
-A stream does not go on at another node when it breaks: another one is at another revision. Watches
-do, by beginning a new one (``watch``).
+A broken stream does not resume on another node, which would be at a different revision. Watches
+resume by opening a new stream (``watch``).
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ SILENCE_SECONDS = 30.0
 
 
 class Stream(Generic[Res]):
-    """Responses as they come. Iterating blocks; :meth:`receive` does not.
+    """A stream of responses. Iterating blocks; :meth:`receive` does not.
 
-    One of a kind whose last response says so is complete only with that one.
+    If the response type has ``is_last``, the stream is complete only once that is set.
 
     Args:
-        call: what it is a stream of.
+        call: the method.
         link: the node that answers.
-        request: the only one; None if there are others to come.
-        runtime: whose connection it is.
-        cluster: the only one that may carry it out; None: that which the client talks to.
+        request: the only request; None if requests are streamed.
+        runtime: owns the connection.
+        cluster: the only cluster that may serve it; None for the client's current one.
     """
 
     first: Res
@@ -51,7 +51,7 @@ class Stream(Generic[Res]):
         runtime: Runtime,
         cluster: str | None = None,
     ) -> None:
-        # Its connection is open for as long as it is there.
+        # Keeps the runtime alive, and with it the connection.
         self._runtime = runtime
         self._link = link
         self.endpoint = link.authority
@@ -59,17 +59,17 @@ class Stream(Generic[Res]):
         self._response = call.response
         self._name = f"{call.service}.{call.name}"
         self._says_last = "is_last" in call.response.DESCRIPTOR.fields_by_name
-        # Without a time-out, which would be for all of it.
+        # No time-out, because it would apply to the whole stream.
         headers = link.headers.block(call.path, None, cluster or runtime.pool.cluster)
         self._messages = rpc.stream(link.connection, headers, request)
         self._is_first_due = False
         self._is_over = False
 
     def receive(self, *, silence: float = SILENCE_SECONDS) -> Future[Res | None]:
-        """The next response; None behind the last one. One at a time.
+        """The next response, or None after the last. Only one call may be pending.
 
         Args:
-            silence: after so many seconds without one the stream counts as broken.
+            silence: the stream counts as broken after this many seconds without a response.
 
         Raises:
             Unavailable: the stream broke.
@@ -91,9 +91,9 @@ class Stream(Generic[Res]):
         return response
 
     def cancel(self) -> None:
-        """Ends it. A waiter gets ``CancelledError``."""
+        """Ends the stream. A waiter gets ``CancelledError``."""
         self._is_over = True
-        # Never at once: the garbage collector may end a watch in the middle of a frame.
+        # Always defer this: the garbage collector may end a watch in the middle of a frame.
         if os.getpid() == self._runtime.pid:
             self._runtime.pool.loop.call_soon(self._messages.cancel)
 
@@ -101,7 +101,7 @@ class Stream(Generic[Res]):
         """Waits for the first response.
 
         Raises:
-            Status: there is none.
+            Status: the stream ended without a response.
         """
         try:
             message = await wait(self._messages.receive())
@@ -170,9 +170,9 @@ class Exchange(Stream[Res], Generic[Req, Res]):
         super().__init__(call, link, None, runtime, cluster)
 
     def send(self, request: Req) -> Future[None]:
-        """Hands a request over; done when the connection has taken it.
+        """Sends a request. The future is done when the connection has accepted it.
 
-        So a sender that waits for it never queues more than the node takes.
+        A sender that waits for the future never queues more than the node accepts.
 
         Raises:
             Unavailable: the stream has ended.
@@ -181,7 +181,7 @@ class Exchange(Stream[Res], Generic[Req, Res]):
         return task.start(lambda: self._send(encoded, is_last=False))
 
     def finish(self) -> Future[None]:
-        """There are no more requests."""
+        """Closes the sending side."""
         return task.start(lambda: self._send(None, is_last=True))
 
     async def _send(self, request: bytes | None, *, is_last: bool) -> None:

@@ -1,18 +1,18 @@
 """Coroutines that belong to no event loop, and futures that every flavour can wait for.
 
-What is written once as ``async def`` runs here: a coroutine awaits futures (``await wait(f)``), and
-goes on when they are done. :func:`start` gives its result as a ``concurrent.futures.Future``: a
-thread waits for that with ``result()``, asyncio with ``wrap_future``, Twisted by a callback.
+Operations are written once as ``async def`` and run here. A coroutine awaits futures
+(``await wait(f)``) and resumes when they are done. :func:`start` returns its result as a
+``concurrent.futures.Future``. A thread waits for that with ``result()``, asyncio with
+``wrap_future``, and Twisted with a callback.
 
-Invariant: coroutines run on the loop's thread only, where no signal handler interrupts them. On
-other threads, the functions here hand their work over, and their futures take no lock: see
-``promise``.
+Invariant: coroutines run only on the loop's thread, where no signal handler interrupts them. On
+other threads, these functions hand their work over and return lock-free futures (see ``promise``).
 
-Where a signal handler may raise, a thread hands over a function that makes the coroutine. A
-coroutine that it made itself could be dropped on the way, and Python would warn of that.
+Where a signal handler may raise, a thread hands over a function that creates the coroutine. A
+coroutine object could be dropped before it starts, and Python would warn about that.
 
-Cancelling a task's future cancels what its coroutine awaits at that moment, so that it unwinds with
-``CancelledError`` and can clean up.
+Cancelling a task's future cancels the future that its coroutine is awaiting, so the coroutine
+unwinds with ``CancelledError`` and can clean up.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ Work = Union[Coroutine[Any, Any, T], Make[T]]
 
 
 class wait(Generic[T]):  # noqa: N801 - reads as a verb
-    """What a coroutine awaits to have a future's result."""
+    """Makes a future awaitable."""
 
     __slots__ = ("_future",)
 
@@ -56,9 +56,9 @@ class wait(Generic[T]):  # noqa: N801 - reads as a verb
 
 
 def start(coroutine: Work[T], undo: Callable[[T], object] | None = None) -> Future[T]:
-    """Runs a coroutine; its result as a future. On the loop's thread it begins at once.
+    """Runs a coroutine and returns its future. On the loop's thread it starts at once.
 
-    ``undo`` gets a result that comes after the future was cancelled.
+    ``undo`` receives a result that arrives after the future was cancelled.
     """
     if not loop.is_current():
         return hand_over(coroutine, undo)
@@ -85,7 +85,7 @@ def hand_over(
 
 
 def spawn(coroutine: Work[T]) -> Future[T]:
-    """As :func:`start`, for a coroutine whose result nobody asks for: what it raises is logged."""
+    """As :func:`start`, for a background coroutine. Its exception is logged."""
     future = start(coroutine)
 
     def note(done: Future[T]) -> None:
@@ -124,14 +124,14 @@ def fail(future: Future[T], error: BaseException) -> None:
 
 
 def done(result: T) -> Future[T]:
-    """A future that has its result."""
+    """Returns a completed future."""
     future: Future[T] = Future()
     future.set_result(result)
     return future
 
 
 async def sleep(seconds: float) -> None:
-    """Waits for so many seconds, by CLOCK_MONOTONIC."""
+    """Waits for ``seconds``, by CLOCK_MONOTONIC."""
     future: Future[None] = Future()
     timer = loop.here().call_later(seconds, lambda: settle(future, None))
     try:
@@ -141,14 +141,14 @@ async def sleep(seconds: float) -> None:
 
 
 def follow(future: Future[T]) -> Future[T]:
-    """A future of one's own with another one's result; cancelling it leaves the other one alone."""
+    """Returns a new future that mirrors ``future``. Cancelling it does not cancel the original."""
     own: Future[T] = Future()
     pass_on(future, own)
     return own
 
 
 def pass_on(future: Future[T], other: Future[T]) -> None:
-    """Gives a future's result, once there is one, to another one."""
+    """Copies the outcome of ``future`` to ``other`` once it is done."""
 
     def settle_other(done: Future[T]) -> None:
         if done.cancelled():
@@ -164,7 +164,7 @@ def pass_on(future: Future[T], other: Future[T]) -> None:
 
 
 async def first(*futures: Future[Any], seconds: float | None = None) -> None:
-    """Waits until one of the futures is done, or for so many seconds; cancels none of them."""
+    """Waits until any future is done or ``seconds`` pass. Cancels none of the futures."""
     if any(future.done() for future in futures):
         return
     told: Future[None] = Future()
@@ -181,7 +181,7 @@ async def first(*futures: Future[Any], seconds: float | None = None) -> None:
 
 
 async def within(seconds: float | None, future: Future[T]) -> T:
-    """A future's result; cancels it after so many seconds, if any.
+    """Returns a future's result, or cancels it after ``seconds`` (None: no limit).
 
     Raises:
         TimeoutError: it was not done by then.
@@ -193,7 +193,7 @@ async def within(seconds: float | None, future: Future[T]) -> T:
 
 
 async def first_or_cancel(seconds: float | None, future: Future[Any]) -> None:
-    """Waits for a future, and cancels it after so many seconds, or if this is cancelled."""
+    """Waits for a future. Cancels it after ``seconds``, or if this wait is cancelled."""
     try:
         await first(future, seconds=seconds)
     finally:
@@ -202,28 +202,28 @@ async def first_or_cancel(seconds: float | None, future: Future[Any]) -> None:
 
 
 class Signal(Generic[T]):
-    """Something that happens once, and is told to all who wait for it."""
+    """A one-shot event that passes a value to all its waiters."""
 
     def __init__(self) -> None:
         self._waiters: set[Future[T]] = set()
-        # One entry at most: `setdefault` decides without a lock what was told first.
+        # One entry at most: `setdefault` keeps the first value without a lock.
         self._told: dict[None, T] = {}
 
     @property
     def told(self) -> T | None:
-        """What has happened; None as long as nothing has."""
+        """The signal's value; None until it fires."""
         return self._told.get(None)
 
     def tell(self, what: T) -> None:
-        """It has happened. What is told first stays."""
+        """Fires the signal. The first value wins."""
         what = self._told.setdefault(None, what)
-        # Forgotten last, so that the next call completes one that was interrupted.
+        # Remove each waiter last, so that the next call can finish an interrupted one.
         for waiter in self._waiters.copy():
             settle(waiter, what)
             self.forget(waiter)
 
     def waiter(self) -> Future[T]:
-        """A future that is done when it has happened; to be given to :meth:`forget`."""
+        """A future that is done when the signal fires. Pass it to :meth:`forget` afterwards."""
         waiter: Future[T] = Future() if loop.is_current() else Promise()
         self._waiters.add(waiter)
         if self._told:
@@ -231,17 +231,17 @@ class Signal(Generic[T]):
         return waiter
 
     def forget(self, waiter: Future[T]) -> None:
-        """Nobody waits with this future any more."""
+        """Removes a waiter."""
         self._waiters.discard(waiter)
 
     async def wait(self, seconds: float | None = None) -> T | None:
-        """Waits until it has happened; None if it has not within so many seconds."""
+        """Waits for the signal's value. Returns None if it does not fire within ``seconds``."""
         await any_of(self, seconds=seconds)
         return self.told
 
 
 async def any_of(*signals: Signal[Any], seconds: float | None = None) -> None:
-    """Waits until one of several things has happened, or for so many seconds."""
+    """Waits until any signal fires or ``seconds`` pass."""
     waiters = [signal.waiter() for signal in signals]
     try:
         await first(*waiters, seconds=seconds)
@@ -251,7 +251,7 @@ async def any_of(*signals: Signal[Any], seconds: float | None = None) -> None:
 
 
 class Mailbox(Generic[T]):
-    """Things that arrive, from any thread, for one coroutine."""
+    """A queue that any thread may fill and one coroutine reads."""
 
     def __init__(self) -> None:
         self._items: deque[T] = deque()
@@ -265,11 +265,11 @@ class Mailbox(Generic[T]):
             settle(told, None)
 
     async def get(self, seconds: float) -> T | None:
-        """The next thing; None if there is none within so many seconds."""
+        """The next item, or None if nothing arrives within ``seconds``."""
         if not self._items:
             told: Future[None] = Future()
             self._told = told
-            # Something may have come between the look and the promise to be told.
+            # An item may have arrived between the first check and setting `_told`.
             if not self._items:
                 timer = loop.here().call_later(seconds, lambda: settle(told, None))
                 try:
@@ -285,7 +285,7 @@ async def _made(make: Make[T]) -> T:
 
 
 class _Task(Generic[T]):
-    """A coroutine on its way."""
+    """A running coroutine."""
 
     __slots__ = ("_awaited", "_coroutine", "_future", "_is_cancelled", "_undo", "_work")
 
@@ -309,14 +309,14 @@ class _Task(Generic[T]):
 
     def _step(self, _: Future[Any] | None = None) -> None:
         if not loop.is_current():
-            # Another thread has completed what it awaits.
+            # Another thread completed the awaited future.
             loop.here().call_soon(self._step)
             return
         while True:
             self._awaited = None
             is_cancelled, self._is_cancelled = self._is_cancelled, False
             try:
-                # It is told once, so that it can wait again to clean up.
+                # Throw only once, so that the coroutine can await during cleanup.
                 if is_cancelled:
                     awaited = self._coroutine.throw(CancelledError())
                 else:
@@ -330,7 +330,7 @@ class _Task(Generic[T]):
                 self._future.cancel()
                 return
             except BaseException as error:
-                # Also a KeyboardInterrupt from a function of the program: its caller raises it.
+                # This includes a KeyboardInterrupt in a user's function. The caller re-raises it.
                 fail(self._future, error)
                 return
             self._awaited = awaited

@@ -1,4 +1,4 @@
-"""TLS 1.3 for one connection, on buffers in memory.
+"""TLS 1.3 for one connection, on in-memory buffers.
 
 One thread sends while another one receives, which OpenSSL does not allow on one socket. So the
 connection keeps its socket, and encrypts and decrypts under its lock.
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from holdfast._engine.credential import Credential
 
 UNTRUSTED = "UNTRUSTED"
-"""The reason of a call that was not sent because no node proved to be of the cluster."""
+"""The reason of a call that was not sent because no node proved to belong to the cluster."""
 _SERVER_NAME = "holdfast.internal"
 _RECORD_BYTES = 16 << 10
-"""The most content of one record, in bytes (RFC 8446, 5.1)."""
+"""Largest payload of one record, in bytes (RFC 8446, 5.1)."""
 
-# OpenSSL takes process-wide locks while it sets up a connection, and other threads run meanwhile.
-# A child that was forked then would wait for these locks, so a fork waits for this one.
+# OpenSSL takes process-wide locks while it sets up a connection, and other threads keep running. A
+# child forked at that moment would block on those locks, so a fork waits for this lock.
 _setting_up = threading.RLock()
 if sys.platform != "win32":
     os.register_at_fork(
@@ -44,7 +44,7 @@ if sys.platform != "win32":
 
 
 class Tls:
-    """The client's side. Not thread-safe.
+    """The client side of a TLS connection. Not thread-safe.
 
     Raises:
         AccessDenied: the credential's CA is not a certificate.
@@ -53,7 +53,7 @@ class Tls:
     def __init__(self, credential: Credential) -> None:
         self.credential = credential
         self.has_ended = False
-        """The node has said that it sends no more."""
+        """The node has closed its sending side."""
         with _setting_up:
             try:
                 context = _context(credential.ca)
@@ -63,7 +63,7 @@ class Tls:
             self._ssl = context.wrap_bio(self._in, self._out, server_hostname=_SERVER_NAME)
 
     def shake_hands(self, sock: socket.socket) -> bool:
-        """Continues the handshake on a socket that does not block; returns whether it is done.
+        """Continues the handshake on a non-blocking socket; returns whether it is done.
 
         Raises:
             AccessDenied: as ``UNTRUSTED``.
@@ -90,14 +90,14 @@ class Tls:
         return True
 
     def encrypt(self, data: bytes) -> bytes:
-        """The bytes to send for this data, after those that TLS itself has to send."""
+        """Returns the encrypted data, preceded by any pending TLS messages."""
         rest = memoryview(data)
         while rest:
             rest = rest[self._ssl.write(rest) :]
         return self._out.read()
 
     def decrypt(self, received: bytes) -> bytes:
-        """The data of all records that are complete with these bytes.
+        """Returns the plain text of all records that these bytes complete.
 
         Raises:
             ssl.SSLError: a record is damaged, or is an alert.
@@ -124,7 +124,7 @@ class Tls:
 
 @functools.lru_cache(maxsize=8)
 def _context(ca: str) -> ssl.SSLContext:
-    # Unlike the default context, this one has no CAs of the system and logs no keys.
+    # Unlike the default context, this one trusts no system CAs and logs no keys.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_alpn_protocols(["h2"])

@@ -1,22 +1,21 @@
-"""The ids and revisions that a cluster has told a client, since it replaced another cluster.
+"""Tracks the ids and revisions that a cluster has returned since it replaced another cluster.
 
-Every cluster counts from 1, and programs hold plain ints: nothing in an old id says that it is old.
-While a client has talked to one cluster only, it takes any number from its program. Once another
-cluster has replaced that one, it takes only ids that the new cluster has told it, and refuses the
-others with ``OtherCluster``: the program has to look them up again, by name.
+Every cluster counts from 1 and programs hold plain ints, so an old id looks like a new one. A
+client that has used only one cluster accepts any id. After that cluster is replaced, the client
+accepts only ids that the new cluster has returned. It refuses others with ``OtherCluster``, and the
+program must look them up again by name.
 
-What this cannot notice:
+Two cases go undetected:
+- An old id that the new cluster has also returned for something else. It is treated as the new id.
+- An old revision, token or version next to valid ids. The cluster's comparison fails unless the
+  values happen to be equal. Only a watch's start revision is checked here: it must be within the
+  range of revisions seen.
 
-- An old id that the new cluster has told as well, for something else. It is taken for the new one.
-- An old revision, token or version beside ids that were told. The cluster compares it, and it fails
-  unless the two happen to be equal. Only the revision where a watch begins is checked here: it must
-  lie among those that were told.
+An id that the new cluster gave to another client or process is refused until this client has looked
+it up.
 
-Nor does it know what the new cluster has told another client or process: such an id is refused
-until this client has looked it up.
-
-None of this is needed for what the package itself remembers (leases, watches, copies of variables,
-ids of stores and connectors). That names its cluster, and is never used in another one.
+The package's own state (leases, watches, copies of variables, ids in stores and connectors) needs
+none of this. It records its cluster and is never used in another one.
 """
 
 from __future__ import annotations
@@ -31,8 +30,8 @@ if TYPE_CHECKING:
     from google.protobuf.descriptor import Descriptor
 
 IDS_MAX = 100_000
-"""Most ids that are remembered, about 15 MB. From then on every id is taken: to forget one would
-refuse what is right."""
+"""Most ids remembered, about 15 MB. Beyond that every id is accepted, because forgetting one would
+refuse valid calls."""
 _KINDS = {
     "object_id": "object",
     "after_object_id": "object",
@@ -44,16 +43,16 @@ _KINDS = {
     "changesources.changesource_id": "change source",
     "lease_id": "lease",
 }
-"""Where messages have ids, and of what. With a dot: in a part of a request, or of a watch's
-filter."""
+"""Maps the id fields of messages to the kind of id. A dotted name is a nested field of a request or
+of a watch filter."""
 _REVISIONS = ("revision", "mod_revision")
 
 Id = tuple[str, int]
-"""Of what it is the id, and the number."""
+"""The kind of an id, and its number."""
 
 
 def ids_of(request: Message) -> set[Id]:
-    """The ids that a request carries, not counting those in lists; 0 is none."""
+    """The non-zero ids in a request, except those in lists."""
     return {(kind, id_) for get, kind in _fields(request.DESCRIPTOR) if (id_ := get(request))}
 
 
@@ -64,7 +63,7 @@ def _fields(descriptor: Descriptor) -> list[tuple[Callable[[Any], int], str]]:
 
 
 class Told:
-    """See the module."""
+    """The ids and the range of revisions that a cluster has returned."""
 
     def __init__(self) -> None:
         self._ids: set[Id] = set()
@@ -72,7 +71,7 @@ class Told:
         self._newest = 0
 
     def take_in(self, answer: Message) -> None:
-        """Remembers what is in an answer."""
+        """Records the ids and revisions in an answer."""
         for field, value in answer.ListFields():
             if field.name in _KINDS:
                 if len(self._ids) < IDS_MAX:
@@ -86,9 +85,9 @@ class Told:
                     self.take_in(part)
 
     def has(self, ids: set[Id]) -> bool:
-        """Whether all of these were told."""
+        """Whether the cluster has returned all of these ids."""
         return len(self._ids) >= IDS_MAX or ids <= self._ids
 
     def reaches(self, revision: int) -> bool:
-        """Whether a revision is among those that were told, or the next one."""
+        """Whether a revision is within the range seen, or directly after it."""
         return self._oldest is not None and self._oldest <= revision <= self._newest + 1

@@ -48,16 +48,17 @@ def result_of(future: Future[T]) -> T:
 
 
 def finish(future: Future[Any]) -> None:
-    """Waits for an operation that ends something, and goes on even if this thread is interrupted.
+    """Waits for a cleanup operation, which continues even if this thread is interrupted.
 
-    Returns at once where it cannot wait: the garbage collector runs ``__del__`` on any thread.
+    Returns at once if this thread cannot wait: the garbage collector runs ``__del__`` on any
+    thread.
     """
     if loop.can_wait():
         future.result()
 
 
 def with_callbacks(operation: Callable[[_Call], Coroutine[Any, Any, T]]) -> T:
-    """Waits for an operation that calls functions of the program: here, on this thread."""
+    """Waits for an operation, and runs the user's functions that it calls on this thread."""
     asked: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
 
     async def call(function: Callable[..., bytes], *given: object) -> bytes:
@@ -67,7 +68,7 @@ def with_callbacks(operation: Callable[[_Call], Coroutine[Any, Any, T]]) -> T:
             try:
                 value = function(*given)
             except BaseException as error:
-                # The operation cleans up, and raises it.
+                # The operation cleans up and re-raises it.
                 task.fail(made, error)
             else:
                 task.settle(made, value)

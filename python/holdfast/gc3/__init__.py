@@ -5,9 +5,9 @@ After this module is imported, GC3Pie accepts URLs such as
 option ``-u`` of a session-based script. GC3Pie's own tools do not import it; the command
 ``holdfast-gc3`` runs them with these stores registered.
 
-``store`` the store · ``errors`` its errors · ``failures`` how GC3Pie's programs report them ·
-``trust`` protection against foreign tasks, from the environment · ``moving`` tasks from other
-stores · ``launcher`` the command.
+``store`` and ``errors`` define the store and its errors, and ``failures`` makes GC3Pie's programs
+report them. ``trust`` reads the protection against foreign tasks from the environment. ``moving``
+moves tasks from other stores. ``launcher`` is the command.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Errors that GC3Pie knows, too."""
+"""Store errors for GC3Pie."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class LoadError(persistence.LoadError, gc3libs.exceptions.LoadError):
 class ForeignId(LoadError):
     """The id belongs to another kind of store.
 
-    For example, somebody changed the URL of a session, but its index still lists the old ids.
+    For example, the URL of a session was changed, but its index still lists the old ids.
     """
 
     def __str__(self) -> str:

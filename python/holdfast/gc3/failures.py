@@ -1,4 +1,4 @@
-"""Makes GC3Pie's tools and scripts report errors of stores with cause and help, and exit with 1.
+"""Makes GC3Pie's tools and scripts report store errors with cause and help, and exit with 1.
 
 By itself, GC3Pie 2.6.8 reports ``RuntimeError: No active exception to reraise``, because pyCLI
 reraises errors in a way that works only in Python 2. It reports nothing if stderr is not a
@@ -60,7 +60,7 @@ def explain(error: StoreError) -> str:
 
 
 def _one_line(text: str) -> str:
-    """Escapes the characters that a terminal would act on; other clients choose some names."""
+    """Escapes the characters that a terminal would act on. Names may come from other clients."""
     return "".join(c if c.isprintable() else repr(c)[1:-1] for c in " ".join(text.split()))
 
 

@@ -5,12 +5,12 @@ GC3Pie 2.6.8 uses stores in some ways that its documentation does not mention:
 
 - Its ``make_store`` hides the errors of constructors. So this constructor accepts any arguments,
   and the first call reports an invalid URL.
-- Its URLs have room for one host and one port. Further nodes are in ``?peers=``.
+- Its URLs hold only one host and one port. Further nodes are in ``?peers=``.
 - A session ignores all errors of a load, and later writes its index without the tasks that it could
   not load. This module makes GC3Pie ignore only the error that a task does not exist.
 - It uses ``store.idfactory.reserve`` and ``store.url``, and writes the URL to disk.
 - It looks up ids in dictionaries by their text, from an index or a command line. This fails for ids
-  of its own stores, which have another hash. The ids of this store are plain texts.
+  of its own stores, which hash differently. The ids of this store are plain strings.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class HoldfastStore(ObjectStore, gc3libs.persistence.store.Store):
     :class:`~holdfast.persistence.StoreUnavailable` after 60 s without progress, or as the URL says.
     The constructor neither connects nor raises an error.
 
-    An id is a text of the form ``Class.N``, where N has 16 digits. The cluster filters lists by
+    An id is a string of the form ``Class.N``, where N has 16 digits. The cluster filters lists by
     state and extra fields: ``store.list(state="RUNNING")``.
 
     Args:
@@ -115,7 +115,7 @@ class HoldfastStore(ObjectStore, gc3libs.persistence.store.Store):
         self.idfactory = _Ids(self)
 
     def is_child(self, obj: object) -> bool:
-        """Whether an object is stored separately: instances of both classes ``Persistable`` are."""
+        """Whether an object is stored separately: true for either ``Persistable`` class."""
         return isinstance(obj, gc3libs.persistence.Persistable) or super().is_child(obj)
 
     def metadata(self, obj: Any) -> dict[str, object]:
@@ -131,7 +131,7 @@ class HoldfastStore(ObjectStore, gc3libs.persistence.store.Store):
         return not isinstance(obj, gc3libs.Task) or hasattr(type(obj), "changed")
 
     def _own_flag(self, obj: Any) -> object:
-        # The property of a collection looks at each of its tasks.
+        # The property of a collection checks each of its tasks.
         if getattr(type(obj), "changed", None) is gc3libs.workflow.TaskCollection.changed:
             return getattr(obj, "_changed", None)
         return super()._own_flag(obj)
@@ -153,7 +153,7 @@ class HoldfastStore(ObjectStore, gc3libs.persistence.store.Store):
         return self._number(id_) is not None
 
     def is_same(self, other: HoldfastStore) -> bool:
-        """Whether both are the same namespace of the same cluster. Both need an earlier call."""
+        """Whether both stores use the same cluster and namespace. Each must have made a call."""
         return self._backend.identity == other._backend.identity
 
 

@@ -16,12 +16,12 @@
 The calls are those documented for ``gc3libs.persistence.store``. They do not need GC3Pie; programs
 that use GC3Pie import ``holdfast.gc3``.
 
-``store`` the calls · ``objects`` their implementation · ``persistable`` what can be stored ·
-``family`` an object and its children during a save, ``tree`` during a load · ``live`` the objects
-that the program uses, shared by its threads · ``pickling`` objects as bytes, ``trust`` which bytes
-may become objects · ``record`` the stored form ·
-``uri`` and ``registry`` which store a URI names · ``files`` and ``cluster`` the two kinds ·
-``copying`` objects from one store to another.
+``store`` defines the calls, and ``objects`` implements them. ``persistable`` has the storable
+classes. ``family`` walks an object and its children during a save, and ``tree`` during a load.
+``live`` shares the objects in use between threads. ``pickling`` converts objects to bytes,
+``trust`` decides which bytes may be loaded, and ``record`` is the stored form. ``uri`` and
+``registry`` map a URI to a store. ``files`` and ``cluster`` are the two kinds of store. ``copying``
+copies objects between stores.
 """
 
 from __future__ import annotations

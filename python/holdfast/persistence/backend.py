@@ -1,4 +1,4 @@
-"""The interface between stores of Python objects and the places that keep their records."""
+"""The interface between stores of Python objects and the backends that keep their records."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Head:
     body_bytes: int
 
 
-class Absent(Exception):  # it does not leave the package
+class Absent(Exception):  # internal to the package
     """There is no record with this id."""
 
     def __init__(self, id_: int, parent: int | None) -> None:
@@ -47,7 +47,7 @@ class Absent(Exception):  # it does not leave the package
 
 
 class Backend(Protocol):
-    """A place that keeps records."""
+    """Storage for records."""
 
     @property
     def name(self) -> str:
@@ -55,7 +55,7 @@ class Backend(Protocol):
 
     @property
     def identity(self) -> str:
-        """Identifies what issued the ids, independent of the URI; known after the first call."""
+        """Identifies the issuer of the ids, independent of the URI; known after the first call."""
 
     def lease(self, count: int) -> builtins.list[int]:
         """Returns this many new ids."""

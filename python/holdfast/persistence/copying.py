@@ -30,7 +30,7 @@ def copy_all(source: str, target: str, ids_file: str | os.PathLike[str]) -> dict
             the objects were copied before, and this function only returns their ids.
 
     Returns:
-        The new ids by the old ones.
+        A map from old ids to new ids.
 
     Raises:
         NothingCopied: The source is empty, or the file exists, but the copies do not.
@@ -76,9 +76,9 @@ class NewIds:
         self._part = path.with_name(f"{path.name}.part")
         self.are_complete = path.exists() and not self._part.exists()
         self.of = ""
-        """What issued the new ids."""
+        """The issuer of the new ids."""
         self.new: dict[str, str] = {}
-        """The new ids by the old ones."""
+        """Maps old ids to new ids."""
         found = self._part if self._part.exists() else path
         if found.exists():
             first, *lines = found.read_text("utf-8").splitlines() or [""]

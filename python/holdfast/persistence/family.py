@@ -1,16 +1,16 @@
 """An object and all objects that it refers to, during a save.
 
-The walk is breadth first and visits each object once, also in cycles; nothing here recurses. All
+The walk is breadth first and visits each object once, even in cycles; nothing here recurses. All
 objects are encoded and checked before the first one gets an id. So if one of them cannot be stored,
 nothing has been sent yet.
 
 A child that has not changed since the store saved or loaded it is not saved again. The store
 compares its bytes, so that programs need not mark changed objects.
 
-The walk does not go back up to a stored parent that is not flagged as changed, or each save of a
+The walk does not go up to a stored parent unless it is flagged as changed. Otherwise each save of a
 task would pickle its whole collection. References do not say which way is up, so their form
-decides: a parent has the saved object, or another parent, in a list, tuple, set or dict, and the
-way to it is a plain attribute. What an object has in such containers is always walked.
+decides. A parent holds the saved object, or another parent, in a list, tuple, set or dict, and is
+itself reached through a plain attribute. Objects in such containers are always walked.
 """
 
 from __future__ import annotations

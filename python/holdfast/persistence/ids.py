@@ -1,6 +1,6 @@
 """The ids of stored objects: numbers of 16 digits that a store issues once and never reuses.
 
-Because all ids have 16 digits, texts sort like numbers.
+Because all ids have 16 digits, they sort the same as strings and as numbers.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ def parse(text: str) -> int | None:
 class IdBlocks:
     """Ids that were leased and not used yet.
 
-    A caller takes a block out while it looks at it. So threads and signal handlers need no lock,
-    and an interruption only wastes ids.
+    A caller removes a block from the queue while using it. So threads and signal handlers need no
+    lock, and an interruption only wastes ids.
     """
 
     def __init__(self) -> None:

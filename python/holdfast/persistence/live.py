@@ -23,7 +23,7 @@ from holdfast.persistence.per_process import PerProcess
 
 _NOT_SHARED = -1
 _LOOK_SECONDS = 0.2
-"""How often a waiting writer looks whether the one ahead of it was interrupted, in seconds."""
+"""How often a waiting writer checks whether the one ahead of it was interrupted, in seconds."""
 
 
 @dataclass(frozen=True)
@@ -54,11 +54,11 @@ class Live:
     def __init__(self) -> None:
         self._objects: dict[int, _Reference] = {}
         self._others: dict[int, list[_Reference]] = {}
-        """Objects in use that another one of the same id has replaced."""
+        """Objects still in use that were replaced by another object with the same id."""
         self._holders: dict[int, set[int]] = {}
         """The objects that have, or once had, an object among their items."""
         self._dead: deque[_Reference] = deque()
-        """References to freed objects. Python code as their callback would lose a Ctrl-C."""
+        """References to freed objects. A callback in Python could swallow a Ctrl-C."""
         self._generation = 0
         """Increases when the cache is invalidated."""
         self._tickets = itertools.count()
@@ -216,7 +216,7 @@ class Live:
         try:
             reference = _Reference(obj, self._dead.append)
         except TypeError:
-            # Its class has no weak references, so it is loaded and saved each time.
+            # Its class does not support weak references, so it is loaded and saved each time.
             self._objects.pop(number, None)
             return
         reference.number, reference.look, reference.generation = number, look, generation
@@ -246,7 +246,7 @@ class _Reference(weakref.ref):  # type: ignore[type-arg] # Python 3.9 cannot say
 
 
 class _Writer(NamedTuple):
-    """A write of a thread."""
+    """One thread's write in progress."""
 
     thread: int
     busy: threading.Lock
@@ -257,7 +257,7 @@ class _Process:
     """The running operations of one process. A forked child starts without any."""
 
     def __init__(self) -> None:
-        # Taken directly: Ctrl-C inside `Condition.__enter__` would leave it taken.
+        # Acquire this directly: Ctrl-C inside `Condition.__enter__` would leave it held.
         self.lock = threading.RLock()
         self.has_written = threading.Condition(self.lock)
         self.writers: dict[int, _Writer] = {}

@@ -7,7 +7,8 @@
   copy.
 - While a program uses a loaded object, each load of its id returns this object, in all threads,
   until the cache is invalidated.
-- A save stores every change in the object and its parts, whether or not they say so.
+- A save stores every change in the object and its parts, whether or not they are flagged as
+  changed.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class ObjectStore(Store):
     pickle it.
 
     Args:
-        backend: The place that keeps the records.
+        backend: The storage for the records.
         protocol: The protocol of ``pickle``, 2 or higher.
         key: A key to sign objects with. Objects without a valid signature are not loaded.
         allow: The names that pickles may use: ``package.module.Name``, or ``package.*`` for all
@@ -215,9 +216,8 @@ class ObjectStore(Store):
         """As :meth:`list`, as an iterator, for stores with more objects than fit in memory.
 
         Raises:
-            StoreUnavailable: Also half-way.
-            ListingBrokenOff: Half-way, if the iterator cannot continue with objects as they were at
-                that moment.
+            StoreUnavailable: May also be raised during iteration.
+            ListingBrokenOff: The iteration cannot continue at the same revision.
         """
         return (listed.id for listed in self.records(class_name, **metadata))
 
@@ -372,7 +372,7 @@ class ObjectStore(Store):
             UnstorableObject: It cannot be pickled.
         """
         if type(obj) is Object:
-            # `bytes` would turn a number into so many zeros.
+            # `bytes(n)` would produce n zero bytes.
             if obj.body is None or isinstance(obj.body, (str, int, float)):
                 why = str(arguments.wrong("its body", obj.body, "bytes"))
                 raise UnstorableObject(self.class_name(obj), why)
@@ -451,7 +451,7 @@ class ObjectStore(Store):
         except (AttributeError, TypeError) as error:
             why = f"its id cannot be set: {error}"
             raise UnstorableObject(class_name, why) from error
-        # Documented, too, but the program may use this name for something else.
+        # `_id` is documented too, but the program may use that name for something else.
         own = getattr(obj, "_id", _NOTHING)
         if own is not _NOTHING and not (isinstance(own, str) and own == old):
             return
@@ -523,7 +523,7 @@ class ObjectStore(Store):
         """Reads the state of a loaded object, so that changes can be detected later."""
         try:
             look = self.view(obj).look
-        except Exception:  # of its class: it may not support being saved
+        except Exception:  # its class may not support being saved
             look = Look(self._live.ticket(), None)
         if hasattr(obj, "changed") and self.is_flagged_when_loaded(obj):
             obj.changed = True
@@ -543,7 +543,7 @@ def _filter(class_name: str | None, metadata: Mapping[str, object]) -> Filter:
 
 @contextmanager
 def _of(stored: Stored) -> Iterator[None]:
-    """Adds the id to errors of the object's class."""
+    """Adds the object's id to errors that its class raises."""
     try:
         yield
     except StoreError:

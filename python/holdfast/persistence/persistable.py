@@ -7,7 +7,7 @@ from typing import Any
 
 
 class Persistable:
-    """A mix-in for objects that are stored once, under their own id, however many refer to them.
+    """A mix-in for objects that are stored once under their own id, however often referenced.
 
     Any object that can be pickled and has attributes can be saved, and its contents are pickled
     with it. Instances of this class inside it are not: they are stored separately, and other
@@ -19,7 +19,7 @@ class Persistable:
 
     Stores use these attributes:
 
-    - ``persistent_id``: the id, a text, after the first save. ``_id`` is the same, unless the
+    - ``persistent_id``: the id, a string, after the first save. ``_id`` is the same, unless the
       object uses this name for something else.
     - ``changed``: True for a new object, False after each save and load. You need not set it: a
       store detects changes. If it is True, the object is saved again even if it has not changed.

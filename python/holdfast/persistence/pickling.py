@@ -25,13 +25,13 @@ from holdfast.persistence.trust import Allowed
 _SELF = -1
 """Refers to the object itself."""
 _VALUES = frozenset({type(None), bool, bytes, dict, float, int, list, set, str, tuple})
-"""Types that are never stored separately. Most values are of these types, and a closer look at each
-value would take longer than pickling it."""
+"""Types that are never stored separately. Most values are of these types, and inspecting each value
+would take longer than pickling it."""
 _CONTAINERS = (deque, dict, frozenset, list, set, tuple)
 
 
 class Parts(NamedTuple):
-    """An object that was taken apart."""
+    """An object split into its bytes and its children."""
 
     payload: bytes
     children: list[Any]
@@ -74,9 +74,9 @@ def _attributes(state: object) -> list[object]:
 
 
 def _inside(values: list[object], children: set[int]) -> set[int]:
-    """The identities of all that is in the containers among these values, at any depth.
+    """The identities of all objects in the containers among these values, at any depth.
 
-    A child that is a container has its own items.
+    A child that is itself a container is not searched.
     """
     found: set[int] = set()
     containers = [one for one in values if isinstance(one, _CONTAINERS) and id(one) not in children]

@@ -33,7 +33,7 @@ SIGNATURE = "_signature"
 
 _REFERENCE_BYTES = 8
 _COUNT_DIGITS_MAX = 8
-"""The most digits of the number of references: a body has room for 8,388,608."""
+"""Most digits in the number of references. A body holds at most 8,388,608."""
 
 
 @dataclass

@@ -59,7 +59,7 @@ class Uri:
 
 
 def is_scheme(text: str) -> bool:
-    """Whether it is letters, digits, ``+``, ``-`` and ``.``, a letter first."""
+    """Whether the text is a letter followed by letters, digits, ``+``, ``-`` and ``.``."""
     return _SCHEME.fullmatch(text) is not None
 
 

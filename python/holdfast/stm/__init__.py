@@ -35,9 +35,9 @@ as JSON if that represents them exactly, and as pickles otherwise. Loading a pic
 code: use ``Store(..., allow_pickle=False)`` unless you trust every program that writes to the
 namespace. A key takes at most 1 KiB, a value 1 MiB, and a commit 4,096 variables and 8 MiB.
 
-``store``, ``copies`` and ``transaction`` have the calls · ``key`` and ``value`` encode keys and
-values · ``commit`` sends one commit until its outcome is known · ``transact`` runs functions ·
-``queue`` orders the transactions of one store · ``reading`` reads variables.
+``store``, ``copies`` and ``transaction`` have the calls. ``key`` and ``value`` encode keys and
+values. ``commit`` sends one commit until its outcome is known. ``transact`` runs functions,
+``queue`` orders the transactions of one store, and ``reading`` reads variables.
 """
 
 from __future__ import annotations

@@ -88,8 +88,8 @@ class Plan:
     def telling(self) -> dict[bytes, int]:
         """The variables that show whether the commit was applied.
 
-        They exist, and the commit compares and writes them: had it been applied, they would have
-        other modification revisions than these. By encoded key.
+        These are the existing variables that the commit both compares and writes. The result maps
+        each encoded key to the modification revision that the commit would have changed.
         """
         seen = ((key, self._comparisons.get(key)) for key in self._writes)
         return {key: was.mod_revision for key, was in seen if was and was.mod_revision}
@@ -153,12 +153,12 @@ class Commit:
         self._telling = plan.telling()
         self._clusters = plan.clusters
         self._request = plan.to_wire(reader.client.namespace, reader.fence)
-        # While it may be applied; of the process that began it.
+        # Set while the commit may be applied. Belongs to the process that began it.
         self._pending: Pending[stm_pb2.CommitRequest, stm_pb2.CommitResponse] | None = None
         self._pid = 0
-        # Once it has been applied.
+        # The commit's revision, once it has been applied.
         self._applied: int | None = None
-        # Once nothing can settle it.
+        # True once the outcome can no longer be determined.
         self._is_lost = False
 
     def commit(self) -> int:
@@ -183,7 +183,7 @@ class Commit:
         if self._applied is not None:
             return self._applied
         if self._is_lost:
-            # Not CommitUncertain, on which callers commit again.
+            # Not CommitUncertain, which tells callers to commit again.
             raise errors.OutcomeUnknown("the commit cannot be settled; read the variables again")
         if self._pending is not None and self._pid != os.getpid():
             # A session never crosses a fork.
@@ -191,7 +191,7 @@ class Commit:
         if len(self._clusters) > 1:
             raise ClusterReplaced
         if self._pending is not None and self._pending.is_cluster_gone:
-            # Whatever became of it there, nothing was committed where the client is now.
+            # Whatever happened in the old cluster, nothing was committed in the current one.
             self._pending = None
         try:
             response = self._send(deadline)
@@ -210,7 +210,7 @@ class Commit:
         except (errors.NotApplied, errors.Unavailable) as error:
             self._pending = None
             raise _busy(error) from error
-        # First, so that it gets no new number after Ctrl-C.
+        # Set this first, so that the commit gets no new number after Ctrl-C.
         self._applied = response.header.revision if response.committed else None
         self._pending = None
         if self._applied is None:
@@ -247,8 +247,8 @@ class Commit:
         uncertain = CommitUncertain(cause.summary, cause.attempts, cause.header, self)
         if self._pending is None or not self._pending.is_decided:
             return uncertain
-        # Its session has expired, so it will not be applied any more. If one of the variables that
-        # it would have changed is as it was, it has not been applied before either.
+        # Its session has expired, so it can no longer be applied. If a variable that it would have
+        # changed is unchanged, it was not applied earlier either.
         try:
             left = remaining(deadline)
             _, found = self._reader.versions(list(self._telling), left, cluster=self._cluster)

@@ -35,7 +35,7 @@ class Writes(enum.Enum):
 
 
 class _Mark(enum.Enum):
-    """The content of a copy without a value of its own."""
+    """Marks a copy that holds no decoded value."""
 
     UNREAD = "unread"
     """The value of the variable, which has not been decoded."""
@@ -73,7 +73,8 @@ class Value:
         Always the same object, which the program can change in place.
 
         Raises:
-            CodecError: the value is a pickle and the store loads none, or it cannot be decoded.
+            CodecError: the value is a pickle and the store does not allow pickles, or it cannot be
+                decoded.
         """
         if self._value is _Mark.CLEARED:
             return None
@@ -119,10 +120,10 @@ class Value:
         if now == seen or seen is None or now is None or self._value is _Mark.UNREAD:
             return now != seen
         try:
-            # Another program may have spelt the same value otherwise.
+            # Another program may have encoded the same value differently.
             return now != Content.of(self._seen.value, allow_pickle=self.store.allow_pickle)
         except CodecError:
-            return True  # What cannot be read here can still be replaced.
+            return True  # An undecodable value can still be replaced.
 
     def commit(self) -> None:
         """Writes the value of the copy, if the variable has not changed since it was read. Blocks.
@@ -270,7 +271,7 @@ def commit(store: Store, copies: Mapping[Key, Value], writes: Writes, deadline: 
             try:
                 joint.settle(deadline)
             except BusyRetry:
-                continue  # not applied: what it was to write is still to be committed
+                continue  # not applied, so its writes must still be committed
             left -= joint.held()
     if left:
         Joint(store, copies.items(), writes).settle(deadline)

@@ -22,7 +22,7 @@ from typing import Union
 KEY_BYTES_MAX = 1024
 """The longest encoded key, in bytes: the cluster's limit for names."""
 DEPTH_MAX = 64
-"""The deepest nesting of tuples: more than keys need, and little enough for every stack."""
+"""The deepest nesting of tuples: more than keys need, and shallow enough for every stack."""
 INT_BITS_MAX = 8192
 """The largest int in bits. Most ints are too long for a key from about 7,100 bits on."""
 
@@ -37,14 +37,14 @@ _BYTES = 0x21
 _TUPLE = 0x30
 # Ends texts, byte strings and tuples.
 _END = b"\x00"
-# Behind a zero byte that is no end.
+# Follows a zero byte that is data, not a terminator.
 _ESCAPE = b"\xff"
 
-# Added to exponents, so that they are in order as unsigned numbers.
+# Added to exponents, so that they sort correctly as unsigned numbers.
 _BIAS = 0x8000
-# Bits behind a number's first one that are in one byte; its lowest bit says whether there are more.
+# Mantissa bits per byte, after the leading 1. A byte's lowest bit says whether more follow.
 _GROUP_BITS = 7
-# Bits of a float's mantissa, the first one included.
+# Bits of a float's mantissa, including the leading 1.
 _FLOAT_BITS = 53
 # Exponent of the lowest bit that a float can have.
 _FLOAT_LOWEST = -1074
@@ -167,8 +167,8 @@ def _encode_float(number: float) -> bytes:
 def _encode_number(signed: int, lowest: int) -> bytes:
     """Encodes ``signed * 2**lowest``.
 
-    A tag for the sign, the exponent of the highest bit, and the bits below that one without the
-    zeros at the end. Of a negative number all behind the tag is complemented.
+    The encoding is a sign tag, the exponent of the highest bit, and the lower bits without trailing
+    zeros. For a negative number, everything after the tag is complemented.
     """
     if signed == 0:
         return bytes([_ZERO])
@@ -223,7 +223,7 @@ _SIMPLE = {_NONE: None, _NEGATIVE_INFINITY: -math.inf, _ZERO: 0, _INFINITY: math
 
 
 def _unescaped(encoded: bytes, at: int) -> tuple[bytes, int]:
-    """Bytes up to their end, and where what follows begins."""
+    """Unescapes bytes up to their terminator. Returns them and the position after it."""
     pieces: list[bytes] = []
     while True:
         end = encoded.find(_END, at)

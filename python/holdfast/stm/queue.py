@@ -1,9 +1,10 @@
 """Runs transactions of one store that touch the same variables one after the other.
 
 The transactions wait in one queue, so that no two of them wait for each other. A transaction has
-its turn when no transaction ahead of it is in conflict: readers of a variable run together, a
-writer runs alone. The variables of a run are known only at its end. But if a writer of the first
-variable that a run reads is in the queue, the run enters the queue as its writer before it reads.
+its turn when no transaction ahead of it conflicts with it: readers of a variable run together, a
+writer runs alone. The variables of a run are known only at its end. But if a queued transaction
+writes the first variable that a run reads, the run queues as a writer of that variable before
+reading it.
 
 This only makes transactions faster. The cluster decides whether a transaction is applied, so one
 that has waited for a second continues without a turn.
@@ -69,7 +70,7 @@ class Queue:
         return Queue, ()
 
     def _begin(self) -> None:
-        # The keys, in the order of their arrival.
+        # Used as an ordered set, in order of arrival.
         self._places: dict[weakref.ref[Turn], None] = {}
         self._pid = os.getpid()
 
@@ -90,7 +91,7 @@ class Queue:
         except queue.Empty:
             pass
         finally:
-            # Also after Ctrl-C.
+            # This also runs after Ctrl-C.
             if not may_go:
                 self.give_back(turn)
         return turn if may_go else None
@@ -121,7 +122,7 @@ class Queue:
         return turns
 
     def _forget_parent(self) -> None:
-        """A forked child does not have the threads that waited in the queue."""
+        """Empties the queue in a forked child, which does not have the waiting threads."""
         if os.getpid() != self._pid:
             self._begin()
 

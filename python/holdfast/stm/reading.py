@@ -111,7 +111,7 @@ class Reader:
 
 
 def until(seconds: float) -> float:
-    """The time on the monotonic clock in so many seconds."""
+    """The time on the monotonic clock ``seconds`` from now."""
     return time.monotonic() + seconds
 
 

@@ -36,20 +36,20 @@ BUDGET = 0.25
 class Store:
     """The variables of a namespace. Connects with the first call.
 
-    All stores with the same cluster and namespace share their variables, also between processes.
-    Threads can share a store, and so can a program and its forked children. A pickled store has
-    the same settings and its own connections. Reading a variable does not create it.
+    All stores with the same cluster and namespace share their variables, even across processes.
+    Threads can share a store, and so can a program and its forked children. A pickled store has the
+    same settings and its own connections. Reading a variable does not create it.
 
     Args:
         client: a :class:`holdfast.Client`, or the endpoints of a new one, as ``"host:port,…"`` or a
             sequence. None: the default endpoints of a client.
         credential: the credential file of a new client. None: ``HOLDFAST_CREDENTIAL``.
-        namespace: the namespace of a new client. None: ``HOLDFAST_NAMESPACE``, else the only one of
-            the credential, else ``default``.
+        namespace: the namespace of a new client. None: ``HOLDFAST_NAMESPACE``, else the
+            credential's only namespace, else ``default``.
         budget: the time in seconds after which ``BusyRetry`` is raised, by :meth:`usevar` and
             :meth:`using` if no node can be reached, and by a commit if it was definitely not
-            applied. Otherwise, these calls take up to the client's deadline. 0 is the default,
-            since no call succeeds without time.
+            applied. Otherwise, these calls take up to the client's deadline. 0 selects the default,
+            because no call can succeed in no time.
         writes: which copies a commit writes.
         allow_pickle: whether to pickle values that JSON cannot represent, and to load pickles.
             Loading a pickle can run any code. Without pickles, the programs of a namespace need not
@@ -249,7 +249,7 @@ class Store:
             _, found = self._reader.get(encoded, budget=self._budget)
         except Unavailable as error:
             raise BusyRetry(f"busy: {error}", error.attempts, error.header) from error
-        # As the caller spells them: 1.0 is the key 1.
+        # Keep the keys as the caller wrote them: 1.0 and 1 are the same key.
         return [dataclasses.replace(one, key=key) for key, one in zip(keys, found)]
 
     def _collect(self, prefix: Part, *, only_keys: bool) -> Snapshot:

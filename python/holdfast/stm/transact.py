@@ -47,7 +47,7 @@ BUSY_PAUSE = 0.005
 DOUBLINGS_MAX = 6
 """How often a pause is doubled."""
 FILTERS_MAX = 64
-"""Most filters of a watch for a change; beyond, all variables are watched."""
+"""Most filters in a watch for a change. With more, all variables are watched."""
 
 
 class Runner:
@@ -84,7 +84,7 @@ class Runner:
         # What the last run touched.
         self._footprint: Mapping[bytes, Touch] = {}
         self._turn: Turn | None = None
-        # Runs in vain since the first one, or since the last wait for a change.
+        # Failed runs since the start, or since the last wait for a change.
         self._vain = 0
 
     def run(self, function: Callable[[Transaction], T]) -> T:
@@ -112,18 +112,18 @@ class Runner:
         try:
             returned = function(Transaction(run))
             if self._isolation is Isolation.SERIALIZABLE_SNAPSHOT and run.interrupt is None:
-                # At this level what is written must be as it was, too.
+                # At this level, the written variables must be unchanged too.
                 run.read_writes()
         except Interrupt as interrupt:
             if interrupt.run is not run:
-                raise  # of a transaction that this one is inside of
+                raise  # it belongs to an enclosing transaction
         except Exception:
             if run.interrupt is None:
-                raise  # the function's own affair
+                raise  # the function's own error
         else:
             return returned
         finally:
-            # Only the first run waits in the queue by itself, when there is no turn yet.
+            # Only the first run, which has no turn yet, joins the queue itself.
             self._turn = run.turn or self._turn
         return None
 
@@ -178,7 +178,7 @@ class Runner:
             raise NothingRead
         if self._timeout == 0:
             raise self._waited_in_vain()
-        # Others may go on.
+        # Let other transactions continue.
         self._give_turn_back()
         client = self._reader.client
         context = client.context.of(run.cluster)
@@ -219,11 +219,11 @@ async def _changed(context: Context, reads: Mapping[bytes, Variable], oldest: in
         watch = await Watch.open(context, filters, oldest + 1)
         with contextlib.closing(watch):
             while True:
-                with contextlib.suppress(Unavailable):  # it goes on as soon as there is a node
+                with contextlib.suppress(Unavailable):  # the watch resumes once a node answers
                     if _tells_of_change(await watch.next(), reads):
                         return
     except Compacted:
-        return  # what has changed is not known any more, so it is read anew
+        return  # the changes are no longer known, so read again
 
 
 def _tells_of_change(change: Change, reads: Mapping[bytes, Variable]) -> bool:

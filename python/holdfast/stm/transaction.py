@@ -5,7 +5,7 @@ checks whether the earlier ones are still current. If they are, the whole run is
 revision.
 
 Invariant: at the serializable levels, all values that a run has read existed together at one
-revision, also in a run that is not committed.
+revision, even in a run that is not committed.
 """
 
 from __future__ import annotations
@@ -91,7 +91,8 @@ class Transaction:
         variable.
 
         Raises:
-            CodecError: the value is a pickle and the store loads none, or it cannot be decoded.
+            CodecError: the value is a pickle and the store does not allow pickles, or it cannot be
+                decoded.
             Unavailable: no node answered in time; this ends the transaction.
         """
         content = self.get_content(key)
@@ -159,10 +160,9 @@ class Run:
         self._isolation = isolation
         self._deadline = deadline
         self._queue = queue if isolation.keeps_reads else None
-        # The revision that all reads are of, at the serializable levels; and what was read
-        # beforehand.
+        # At the serializable levels, the revision of all reads, including prefetched ones.
         self._snapshot: int | None = None
-        # Read because the last run read it; no read of this run before it is asked for.
+        # Prefetched because the last run used them. They count as read only once this run asks.
         self._beforehand: dict[bytes, Variable] = {}
 
     def read_beforehand(self, footprint: Iterable[bytes]) -> None:
@@ -174,7 +174,7 @@ class Run:
             revision, found = self.reader.get(keys, remaining(self._deadline))
         except HoldfastError as error:
             if error.reason == "TRANSACTION_TOO_LARGE":
-                return  # they hold more than fits into one answer
+                return  # the values do not fit into one answer
             raise
         self._snapshot = self.oldest = revision
         self.cluster = found[0].cluster
@@ -185,7 +185,7 @@ class Run:
         self._ask_for(key)
         if not (key in self.reads and self._isolation.keeps_reads):
             if self._queue is not None:
-                # Later, waiting would only make older what was read.
+                # Wait only before the first read. A later wait would make earlier reads stale.
                 self.turn, self._queue = self._queue.join(key, remaining(self._deadline)), None
             self._fetch([key])
         return self.reads[key]
@@ -214,13 +214,13 @@ class Run:
     def plan(self, writes: Writes) -> Plan:
         """The commit of the run."""
         plan = Plan()
-        # What is not compared may be otherwise by now.
+        # A variable that is not compared may have changed by now.
         compared = self.reads if self._isolation.keeps_reads else {}
         for read in compared.values():
             plan.expect(read)
         for key, content in self.writes.items():
             is_there_already = key in compared and compared[key].content == content
-            # To delete what is not there is no write either way.
+            # Deleting a missing variable is never a write.
             if is_there_already and (writes is Writes.CHANGED or content is None):
                 continue
             if content is None:
@@ -245,7 +245,7 @@ class Run:
             elif self._snapshot is None:
                 self._snapshot = revision
         except OtherCluster:
-            # What was read is of a cluster that is gone.
+            # The earlier reads came from a cluster that was replaced.
             self.interrupt = Moved(self)
             raise self.interrupt from None
         except (HoldfastError, Interrupt) as error:
@@ -259,7 +259,7 @@ class Run:
         at = self._snapshot
         if at is None or revision == at:
             return True
-        # An absent variable does not tell since when.
+        # A missing variable does not show when it was deleted.
         return revision > at and all(0 < variable.mod_revision <= at for variable in found)
 
     def _extend_snapshot(self, keys: list[bytes], found: list[Variable]) -> None:
@@ -273,5 +273,5 @@ class Run:
         if [one.mod_revision for one in now] != [one.mod_revision for one in seen.values()]:
             raise Moved(self)
         self._snapshot = revision
-        # Nobody has asked whether it still holds.
+        # The prefetched values were not checked at the new revision.
         self._beforehand.clear()

@@ -101,7 +101,7 @@ class Content:
                 return json.loads(self.data)
             if allow_pickle:
                 return pickle.loads(self.data)
-        except Exception as error:  # whatever the pickle runs may raise
+        except Exception as error:  # unpickling can raise anything
             raise CodecError(
                 f"the value cannot be decoded as {self.codec.name}: {error}"
             ) from error
@@ -173,7 +173,7 @@ def _codec(tag: int) -> Codec:
 def _fits_json(value: Any, depth: int, seen: set[int]) -> bool:
     """Whether JSON represents the value exactly.
 
-    JSON knows no subclasses, and cannot tell that two parts are the same object.
+    JSON has no subclasses, and cannot express that two parts are the same object.
     """
     kind = type(value)
     if value is None or kind is bool:
@@ -186,7 +186,7 @@ def _fits_json(value: Any, depth: int, seen: set[int]) -> bool:
         return _is_utf8(value)
     if kind not in (list, dict) or depth == JSON_DEPTH_MAX or id(value) in seen:
         return False
-    # All are alive as parts of the value, so no two have one id.
+    # The value keeps all its parts alive, so their ids are unique.
     seen.add(id(value))
     if kind is dict:
         if not all(type(key) is str and _is_utf8(key) for key in value):

@@ -1,8 +1,8 @@
 """Stores of objects on a cluster.
 
-``location`` a cluster's location, from a URI · ``link`` the connections and ids of one process ·
-``save``, with ``upload`` and ``pieces`` for saves that do not fit into one request · ``load`` ·
-``listing`` · ``store`` the store.
+``store`` is the store, and ``save``, ``load`` and ``listing`` implement its calls. ``upload`` and
+``pieces`` handle saves that do not fit into one request. ``location`` parses the URI. ``link``
+holds the connections and ids of one process.
 
 # Invariants
 - Nothing is sent before the first call. A call is tried until the store's timeout; then the store

@@ -1,8 +1,8 @@
 """Listing objects as they were at one revision.
 
-All items of one listing are of the same revision, even if nodes die. The cluster can read only its
-newest revision. So a listing that broke off half-way continues on another node if the revision has
-not changed, and otherwise fails.
+All items of one listing are from the same revision, even if nodes die. The cluster can read only
+its newest revision. So a listing that broke off half-way continues on another node if the revision
+has not changed, and otherwise fails.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class _Listing:
 
 
 def _is_nothing(wanted: Filter) -> bool:
-    """No object has an empty class name. The cluster would list all objects for it."""
+    """Whether the class name is empty. That matches no object, but the cluster would list all."""
     return wanted.class_name == ""
 
 

@@ -43,7 +43,7 @@ def load(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Sto
             tree = _try(link, root, is_here)
         except Absent as absent:
             absences += 1
-            # Nothing was read before the root.
+            # A missing root is final, because nothing was read before it.
             if absent.parent is None or absences == _ABSENT_MAX:
                 raise
             continue
@@ -66,7 +66,7 @@ def _try(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Sto
                 if id_ not in level.found:
                     raise Absent(id_, tree.parent(id_))
                 made, record = level.found[id_]
-                # Objects that have not changed since are as they were then.
+                # An object unchanged since `at` belongs to the same snapshot.
                 if made > at:
                     return None
                 fetched.append(split(id_, record))
@@ -83,7 +83,7 @@ def _fetch(link: Link, asked: Sequence[int]) -> _Level:
         except DamagedObject:
             raise
         except HoldfastError as error:
-            # An unreachable cluster has been tried for long enough; a broken stream has not.
+            # Retry a broken stream. An unreachable cluster has already used up the timeout.
             has_passed = time.monotonic() - began >= link.location.wait
             if has_passed or not is_worth_another(error):
                 link.explain(began, error)

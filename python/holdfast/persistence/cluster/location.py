@@ -86,7 +86,7 @@ def _hosts(uri: Uri, text: str) -> list[str]:
 
 def _with_port(uri: Uri, host: str) -> str:
     """Adds the default port to a host without one."""
-    # An address of IPv6 has colons of its own, and brackets around it.
+    # An IPv6 address contains colons and is enclosed in brackets.
     behind = host.rfind("]") + 1
     name, colon, digits = host[behind:].partition(":")
     name = host[:behind] + name

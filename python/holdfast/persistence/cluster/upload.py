@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 _SILENCE_MAX = 5.0
 """Seconds without an acknowledgement after which another node is tried: longer than an election,
-and than a slow disk needs for the pieces in flight."""
+and longer than a slow disk needs for the pieces in flight."""
 _PAUSE_FIRST = 0.02
 """The pause after a stream without acknowledgements, in seconds; doubles each time."""
 _PAUSE_MAX = 0.4

@@ -9,10 +9,11 @@
     commit/<id>             saved objects that have not been moved to their final place yet
 
 # Invariants
-- An object is written and synced aside. A single object is then renamed to its final place. Several
-  objects are renamed together to ``commit``, as one directory, which saves all of them at once.
+- An object is written and synced in ``aside``. A single object is then renamed to its final place.
+  Several objects are renamed together to ``commit``, as one directory, which saves all of them at
+  once.
 - A process that gets the lock and finds ``commit`` moves its objects to their final places first.
-- Directories aside that nobody has locked are left over, and are deleted.
+- Unlocked directories in ``aside`` are leftovers and are deleted.
 - Acknowledged saves survive a power cut: files are synced before they are renamed, and the
   directory is synced after that.
 """
@@ -56,7 +57,7 @@ class Directory:
 
     @contextmanager
     def reading(self) -> Iterator[Locked | None]:
-        """Locks the directory for reading; gives None if it does not exist.
+        """Locks the directory for reading; yields None if it does not exist.
 
         Waits for writers. A process that is suspended while it has the lock blocks the others.
         """
@@ -85,7 +86,7 @@ class Directory:
 
     @contextmanager
     def staged(self, records: list[tuple[int, Record]]) -> Iterator[Path]:
-        """Writes and syncs objects aside; deletes the remaining ones at the end. Takes no lock."""
+        """Writes and syncs objects in ``aside`` without the store's lock; cleans up at the end."""
         aside = self.path / _ASIDE
         _make_directories(aside)
         path, lock = _reserve(aside)
@@ -118,7 +119,7 @@ class Directory:
                 fcntl.flock(lock, how)
                 yield
             finally:
-                # A process that was forked meanwhile has a copy of the file.
+                # Unlock explicitly: a child forked meanwhile shares the open file.
                 fcntl.flock(lock, fcntl.LOCK_UN)
                 _locked.pop(key, None)
 
@@ -187,7 +188,7 @@ class Locked:
         self._sync()
 
     def sweep(self) -> None:
-        """Deletes directories aside that dead writers have left."""
+        """Deletes the directories that dead writers have left in ``aside``."""
         try:
             entries = list((self._path / _ASIDE).iterdir())
         except FileNotFoundError:
@@ -233,7 +234,7 @@ class Locked:
 
 
 def _unlock(lock: int) -> None:
-    """Gives up a lock and its file, of which a process that was forked meanwhile has a copy."""
+    """Unlocks and closes a file. Closing is not enough, because a forked child may share it."""
     fcntl.flock(lock, fcntl.LOCK_UN)
     os.close(lock)
 

@@ -2,9 +2,9 @@
 
 The file ``next-id`` contains the first id that was not issued yet. A process leases a block of ids
 under the directory's lock, and syncs the file before it uses one of them. The clock protects
-against an older copy of the directory and a lost file: no block begins below a line that rises with
-wall-clock time, much faster than ids are issued. So all ids issued since the copy was made are
-below that line.
+against a restored older copy of the directory and against a lost file. No block begins below a
+floor that rises with wall-clock time, much faster than ids are issued. So all ids issued since the
+copy was made are below that floor.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from holdfast.persistence.files.directory import Locked
 
 _FILE = "next-id"
 _IDS_PER_SECOND = 2_000_000
-"""How fast the line rises below which no block begins: faster than a directory can issue ids, and
-slow enough that the ids last until the year 2112."""
+"""How fast the floor for new blocks rises: faster than a directory can issue ids, but slowly enough
+that the ids last until the year 2112."""
 _FORM = re.compile(rb"(holdfast-ids 1\nnext ([0-9]{1,20})\n)crc32 ([0-9a-f]{8})\n")
 
 

@@ -27,11 +27,11 @@ _BLOCK = 64
 class FilesystemStore(ObjectStore):
     """A store of objects in a directory, which is created by the first save.
 
-    Each object is one file, named by its id, which is written aside, synced and renamed. A save is
-    atomic, however many objects it writes, and durable once it has returned; no reader sees a part
-    of it. Loads and lists show the store at one moment. Saves wait while a load or a list is
-    running, and vice versa. A call in a signal handler raises ``RuntimeError`` if the call that it
-    has interrupted has locked the directory.
+    Each object is one file, named by its id, which is written to a temporary place, synced and
+    renamed. A save is atomic, however many objects it writes, and durable once it has returned; no
+    reader sees a part of it. Loads and lists show the store at one moment. Saves wait while a load
+    or a list is running, and vice versa. A call in a signal handler raises ``RuntimeError`` if the
+    interrupted call holds the directory's lock.
 
     If an older copy of the directory is restored, ids are still not issued twice, unless the wall
     clock was set back in the meantime.
@@ -109,7 +109,7 @@ class _Files:
         return tree.objects
 
     def remove(self, id_: int) -> None:
-        # A directory that is not there is not made for this.
+        # Do not create a missing directory just to remove an object.
         with self._directory.reading() as directory:
             is_there = directory is not None
         if is_there:
