@@ -9,8 +9,9 @@
 //! 3. `serve`, `playground`: one node with its settings and its log; the local cluster, the benchmark and the demo
 //! 4. `cluster`: finding a cluster, calling it and judging its health, with the flags for that
 //! 5. `files`: files that the user names, and the export format
-//! 6. `output`: answers, errors, exit codes and the runbook
-//! 7. `words`: names and durations as users type and read them
+//! 6. `system`: signals, environment variables and processes
+//! 7. `output`: answers, errors, exit codes and the runbook
+//! 8. `words`: names and durations as users type and read them
 //!
 //! # Invariants
 //!
@@ -26,6 +27,7 @@ mod files;
 mod output;
 mod playground;
 mod serve;
+mod system;
 mod words;
 
 use std::ffi::OsString;

@@ -6,17 +6,17 @@ use clap::ArgMatches;
 use tokio::runtime::Builder;
 
 use super::{Command, help};
-use crate::cluster::local::{Links, Places};
+use crate::cluster::local::Places;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
     changesource, clients, config, doctor, form, init, join, lock, master, members, object, state,
     status, stm, trust, ui, watch,
 };
-use crate::output::{Exit, Failure, Outcome, Output};
-use crate::playground::local::up::{self, UpArgs};
-use crate::playground::local::{self, down, failover, logs, network, ps};
+use crate::output::{Exit, Outcome, Output};
+use crate::playground::local::{self, down, failover, logs, network, ps, up};
 use crate::playground::{bench, demo};
 use crate::serve;
+use crate::system::program;
 
 /// Carries out a command.
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
@@ -33,15 +33,10 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::Guarded(args) => lock::guard::become_command(args),
         // Many clients in one process: all processors are theirs.
         Command::Bench(args) => wait_on(Builder::new_multi_thread(), bench::run(args, output)),
-        Command::Up(args) => wait(bring_up(args, output)).map(done),
-        Command::Down(args) => {
-            wait(down::run(&Places::of(&args.local.name)?, args.purge, output)).map(done)
-        }
+        Command::Up(args) => wait(up::run(args, output)),
+        Command::Down(args) => wait(down::run(args, output)).map(done),
         Command::Ps(args) => wait(ps::run(&Places::of(&args.name)?, output)).map(done),
-        Command::Logs(args) => {
-            let places = Places::of(&args.local.name)?;
-            wait(logs::run(&places, args.node, args.follow, output)).map(done)
-        }
+        Command::Logs(args) => wait(logs::run(args, output)).map(done),
         Command::Local(args) => wait(local::run(args, output)),
         Command::Demo(args) => wait(demo::run(args, output)),
         Command::Init(args) => wait(init::run(args, output)),
@@ -73,22 +68,7 @@ fn wait<T>(command: impl Future<Output = Outcome<T>>) -> Outcome<T> {
 }
 
 fn wait_on<T>(mut runtime: Builder, command: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    let runtime = runtime.enable_all().build();
-    let runtime =
-        runtime.map_err(|error| Failure::bug(format!("cannot start the runtime: {error}")))?;
     // Behind a pointer, so that the runtime is not compiled again for each command.
     let command: Pin<Box<dyn Future<Output = Outcome<T>>>> = Box::pin(command);
-    runtime.block_on(command)
-}
-
-async fn bring_up(args: &UpArgs, output: Output) -> Outcome<()> {
-    let wish = up::Wish {
-        nodes: args.nodes,
-        base_port: args.base_port,
-        data_dir: args.data_dir.clone(),
-        links: if args.direct { Links::Direct } else { Links::Network },
-        timeout: args.timeout,
-    };
-    up::up(&Places::of(&args.local.name)?, &wish, output).await?.print(output);
-    Ok(())
+    program::runtime(&mut runtime)?.block_on(command)
 }

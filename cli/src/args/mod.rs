@@ -13,38 +13,16 @@ use clap_complete::Shell;
 
 use crate::cluster::ClusterArgs;
 use crate::cluster::local::LocalNameArgs;
-use crate::commands::changesource::ChangesourceArgs;
-use crate::commands::clients::ClientsArgs;
-use crate::commands::config::ConfigArgs;
-use crate::commands::doctor::DOCTOR_EXITS;
-use crate::commands::form::FormArgs;
-use crate::commands::init::InitArgs;
-use crate::commands::join::JoinArgs;
-use crate::commands::lock::LockArgs;
-use crate::commands::lock::guard::{GuardArgs, GuardedArgs};
-use crate::commands::master::MasterArgs;
-use crate::commands::members::MembersArgs;
-use crate::commands::object::ObjectArgs;
-use crate::commands::recovery::backup::BackupArgs;
-use crate::commands::recovery::recover::RecoverArgs;
-use crate::commands::recovery::restore::RestoreArgs;
-use crate::commands::state::StateArgs;
-use crate::commands::status::StatusArgs;
-use crate::commands::stm::StmArgs;
-use crate::commands::trust::TrustArgs;
-use crate::commands::ui::UiArgs;
-use crate::commands::watch::WatchArgs;
+use crate::commands::recovery::{backup, recover, restore};
+use crate::commands::{
+    changesource, clients, config, doctor, form, init, join, lock, master, members, object, state,
+    status, stm, trust, ui, watch,
+};
 use crate::output::Format;
 use crate::output::codes::EXIT_TABLE;
-use crate::playground::bench::BenchArgs;
-use crate::playground::demo::DemoArgs;
-use crate::playground::local::LocalArgs;
-use crate::playground::local::down::DownArgs;
-use crate::playground::local::failover::StandInArgs;
-use crate::playground::local::logs::LogsArgs;
-use crate::playground::local::network::process::NetworkArgs;
-use crate::playground::local::up::UpArgs;
-use crate::serve::ServeArgs;
+use crate::playground::local::{self, down, failover, logs, network, up};
+use crate::playground::{bench, demo};
+use crate::serve;
 
 pub(crate) use early::parse;
 
@@ -64,62 +42,62 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a local cluster, new or with its existing data
-    Up(UpArgs),
+    Up(up::UpArgs),
     /// Stop the local cluster; its data is kept unless --purge
-    Down(DownArgs),
+    Down(down::DownArgs),
     /// List the nodes of the local cluster
     Ps(LocalNameArgs),
     /// Print the logs of the local cluster
-    Logs(LogsArgs),
+    Logs(logs::LogsArgs),
     /// Kill, stop, partition and slow nodes of the local cluster
-    Local(LocalArgs),
+    Local(local::LocalArgs),
     /// Run a demo on three nodes: a create-once race, a leader kill, a fail-over of ownership
-    Demo(DemoArgs),
+    Demo(demo::DemoArgs),
     /// Form a new cluster of one node; serve then starts it
-    Form(FormArgs),
+    Form(form::FormArgs),
     /// Run one node in the foreground
-    Serve(ServeArgs),
+    Serve(serve::ServeArgs),
     /// Join a secured cluster and run the node, by default at the address that leads to the cluster
-    Join(JoinArgs),
+    Join(join::JoinArgs),
     /// Found the cluster of nodes that were started with a seed; changes nothing if it exists
-    Init(InitArgs),
+    Init(init::InitArgs),
     /// Show the settings of a node and their origin
-    Config(ConfigArgs),
+    Config(config::ConfigArgs),
     /// Show whether the cluster is healthy
-    Status(StatusArgs),
+    Status(status::StatusArgs),
     /// Open the status page in a browser, also that of a secured cluster
-    Ui(UiArgs),
+    Ui(ui::UiArgs),
     /// Check links, disks, versions, settings and the backup, and say what to mend
-    #[command(after_help = DOCTOR_EXITS)]
+    #[command(after_help = doctor::EXIT_CODES)]
     Doctor(ClusterArgs),
     /// List, invite, remove and replace members, move the leadership
-    Members(MembersArgs),
+    Members(members::MembersArgs),
     /// Add, list and remove the credentials of a secured cluster
-    Clients(ClientsArgs),
+    Clients(clients::ClientsArgs),
     /// Write a seed, secure a cluster, or replace its CA and credentials
-    Trust(TrustArgs),
+    Trust(trust::TrustArgs),
     /// Write all data of the cluster to a file, while writes continue
-    Backup(BackupArgs),
+    Backup(backup::BackupArgs),
     /// Make a new cluster from a backup
-    Restore(RestoreArgs),
+    Restore(restore::RestoreArgs),
     /// Make a new cluster from a surviving node, when the majority is lost for good
-    Recover(RecoverArgs),
+    Recover(recover::RecoverArgs),
     /// Read and write object state
-    State(StateArgs),
+    State(state::StateArgs),
     /// List, claim, release and move change sources
-    Changesource(ChangesourceArgs),
+    Changesource(changesource::ChangesourceArgs),
     /// Run a command while a lock is held; list and release locks
-    Lock(LockArgs),
+    Lock(lock::LockArgs),
     /// List, show and expire masters
-    Master(MasterArgs),
+    Master(master::MasterArgs),
     /// Read and write versioned variables in transactions
-    Stm(StmArgs),
+    Stm(stm::StmArgs),
     /// Save and load files as stored objects
-    Object(ObjectArgs),
+    Object(object::ObjectArgs),
     /// Print changes, one a line, until interrupted
-    Watch(WatchArgs),
+    Watch(watch::WatchArgs),
     /// Measure the throughput and latency of a cluster
-    Bench(BenchArgs),
+    Bench(bench::BenchArgs),
     /// Print a completion script for a shell
     Completions {
         /// Which shell.
@@ -135,16 +113,16 @@ pub(crate) enum Command {
     Version,
     /// A master for fail-over demonstrations: claims, says so, and holds on until it is killed
     #[command(name = "__master", hide = true)]
-    StandIn(StandInArgs),
+    StandIn(failover::StandInArgs),
     /// Runs the command of a lock, and ends it in time
     #[command(name = "__guard", hide = true)]
-    Guard(GuardArgs),
+    Guard(lock::guard::GuardArgs),
     /// Becomes the command of a lock, which ends with its guard
     #[command(name = "__guarded", hide = true)]
-    Guarded(GuardedArgs),
+    Guarded(lock::guard::GuardedArgs),
     /// What the nodes of a local cluster reach each other through
     #[command(name = "__network", hide = true)]
-    Network(NetworkArgs),
+    Network(network::process::NetworkArgs),
 }
 
 #[cfg(test)]

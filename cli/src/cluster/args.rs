@@ -40,6 +40,14 @@ pub(crate) struct CallArgs {
     pub(crate) namespace: String,
 }
 
+/// The flag of commands that only read.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct ReadArgs {
+    /// Read from one node, which works without a quorum but may be out of date
+    #[arg(long)]
+    pub(crate) local: bool,
+}
+
 impl CallArgs {
     /// How long a call may take.
     pub(crate) fn timeout(&self) -> Duration {

@@ -23,7 +23,8 @@ const SESSION_IDLE: Duration = Duration::from_secs(60);
 pub(crate) struct Connection {
     /// Makes the calls.
     pub(crate) client: Client,
-    endpoints: Vec<String>,
+    /// The endpoints that the client was given.
+    pub(crate) endpoints: Vec<String>,
     /// Where to show that we wait; none for what shows that itself.
     output: Option<Output>,
 }
@@ -90,7 +91,7 @@ impl Connection {
     }
 
     /// An error, with what the nodes say about themselves where that is the better cause.
-    async fn explain(&self, error: &Error) -> Failure {
+    pub(crate) async fn explain(&self, error: &Error) -> Failure {
         let failure = failure(error);
         if !matches!(failure.code, Code::NoQuorum | Code::Unreachable | Code::OutcomeUnknown) {
             return failure;

@@ -3,7 +3,6 @@
 //! In this order: `--endpoints`, the local cluster of `--name`, `HOLDFAST_ENDPOINTS`, the credential file,
 //! the local cluster of `HOLDFAST_NAME` or else of the name `default` if there is one, 127.0.0.1:7480.
 
-use std::env;
 use std::net::Ipv6Addr;
 
 use holdfast_node::config::CLIENT_PORT;
@@ -12,6 +11,7 @@ use super::args::ClusterArgs;
 use super::credential;
 use super::local::{LocalCluster, LocalName, Places};
 use crate::output::{Code, Failure, Outcome};
+use crate::system::environment;
 
 /// What is asked when nothing is known.
 pub(crate) const DEFAULT: &str = "127.0.0.1:7480";
@@ -36,7 +36,7 @@ fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
     if !args.endpoints.is_empty() {
         return checked(args.endpoints.clone(), "--endpoints").map(Some);
     }
-    match variable("HOLDFAST_ENDPOINTS") {
+    match environment::text("HOLDFAST_ENDPOINTS") {
         Some(text) => checked(vec![text], "HOLDFAST_ENDPOINTS").map(Some),
         None => credential
             .map(|it| checked(it.file().endpoints.clone(), "the credential file"))
@@ -52,7 +52,7 @@ pub(crate) fn local(args: &ClusterArgs) -> Outcome<Option<(Places, LocalCluster)
     if let Some(name) = &args.name {
         return required(name).map(Some);
     }
-    if let Some(text) = variable("HOLDFAST_NAME") {
+    if let Some(text) = environment::text("HOLDFAST_NAME") {
         let name = text.parse::<LocalName>().map_err(|why| {
             Failure::new(Code::Usage, format!("HOLDFAST_NAME is {text:?}")).cause(why)
         })?;
@@ -67,10 +67,6 @@ fn required(name: &LocalName) -> Outcome<(Places, LocalCluster)> {
     let places = Places::of(name)?;
     let cluster = LocalCluster::require(&places)?;
     Ok((places, cluster))
-}
-
-fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|text| !text.is_empty())
 }
 
 /// Endpoints one by one, as people list them: with commas between them, or blanks.

@@ -16,6 +16,6 @@ pub(crate) mod status;
 #[cfg(test)]
 pub(crate) mod testing;
 
-pub(crate) use args::{CallArgs, ClusterArgs};
+pub(crate) use args::{CallArgs, ClusterArgs, ReadArgs};
 pub(crate) use connect::Connection;
 pub(crate) use probe::Probe;

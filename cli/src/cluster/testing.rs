@@ -1,6 +1,8 @@
 //! What unit tests share: answers of nodes as a cluster would give them.
 
-use holdfast_client::{Header, Member, NodeStatus, Role};
+use std::time::Duration;
+
+use holdfast_client::{Claimant, Header, Member, NodeStatus, Role};
 
 /// A member that nobody leads.
 pub(crate) fn member(id: u64, voter: bool) -> Member {
@@ -51,4 +53,10 @@ pub(crate) fn node_status(id: u64, leader: u64, members: &[Member]) -> NodeStatu
         snapshots_installed: 0,
         watches: 0,
     }
+}
+
+/// `master-a` with fence 12. Its lease, if it has one, has 6.8 s left.
+pub(crate) fn claimant(lease: Option<u64>) -> Claimant {
+    let (master_name, lease_remaining) = ("master-a".to_owned(), Duration::from_millis(6_800));
+    Claimant { master: 3, master_name, token: 12, lease, lease_remaining }
 }

@@ -39,7 +39,7 @@ pub(crate) fn run(args: &ConfigArgs, matches: &ArgMatches, output: Output) -> Ou
         ConfigVerb::Show { serve, origin } => {
             let shown = shown(serve, matches)?;
             let lines: Vec<String> = shown.iter().map(|line| line.text(*origin)).collect();
-            output.answer_verbatim(&lines.join("\n"), || {
+            output.answer_verbatim(lines.join("\n"), || {
                 json!({
                     "schema": "holdfast.config/v1",
                     "settings": shown.iter().map(Shown::json).collect::<Vec<_>>(),
@@ -163,6 +163,7 @@ impl Origin {
 #[cfg(test)]
 mod tests {
     //! Where settings are said to come from, and that what is shown is a file again.
+
     use std::ffi::OsString;
 
     use super::*;

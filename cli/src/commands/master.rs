@@ -4,10 +4,10 @@ use clap::{Args, Subcommand};
 use holdfast_client::{ChangeSource, Master};
 use serde_json::{Value, json};
 
-use super::changesource::claim::{hold, source_json};
+use super::changesource::claim::{claim_text, source_json};
 use crate::cluster::plugin::{self, MasterReport};
-use crate::cluster::{CallArgs, Connection};
-use crate::output::{Code, Exit, Failure, Outcome, Output, one_line, table};
+use crate::cluster::{CallArgs, Connection, ReadArgs};
+use crate::output::{Code, Exit, Failure, Outcome, Output, Table, one_line, or_dash};
 use crate::words::{clock_time, counted, human, millis};
 
 #[derive(Debug, Args)]
@@ -23,18 +23,16 @@ pub(crate) enum MasterVerb {
     /// List the masters, with the layout, schedulers and last take-over of Buildbot masters
     #[command(visible_alias = "ls")]
     List {
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Show a master and its change sources
     #[command(visible_alias = "get")]
     Show {
         /// Its name
         name: String,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// End the lease of a master and free its change sources at once
     Expire {
@@ -47,8 +45,10 @@ pub(crate) enum MasterVerb {
 pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {
-        MasterVerb::List { local } => list(&connection.reading(*local), output).await,
-        MasterVerb::Show { name, local } => show(&connection.reading(*local), name, output).await,
+        MasterVerb::List { read } => list(&connection.reading(read.local), output).await,
+        MasterVerb::Show { name, read } => {
+            show(&connection.reading(read.local), name, output).await
+        }
         MasterVerb::Expire { name } => expire(&connection, name, output).await,
     };
     connection.close().await;
@@ -64,24 +64,22 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
         header.extend(plugin::text::MASTER_COLUMNS);
     }
     header.push("IDLE BECAUSE");
-    let mut rows = table(&header);
     let now = plugin::text::now();
-    for (master, report) in masters.iter().zip(&reports) {
+    let rows = masters.iter().zip(&reports).map(|(master, report)| {
         let mut cells = vec![
             master.name.clone(),
             state(master).to_owned(),
-            master.lease.map_or("-".to_owned(), |_| human(master.lease_remaining)),
+            or_dash(master.lease.map(|_| human(master.lease_remaining))),
             plugin::text::owns(report),
-            last_active(master),
+            or_dash(last_active(master)),
         ];
         if has_status {
             cells.extend(plugin::text::master_cells(report, now));
         }
-        cells.push(report.idle.clone().unwrap_or_default());
-        rows.add_row(cells);
-    }
+        cells.into_iter().chain([report.idle.clone().unwrap_or_default()])
+    });
     let items = masters.iter().zip(&reports).map(|(it, report)| master_json(it, report)).collect();
-    output.list("holdfast.masters/v1", "masters", &rows, items);
+    output.list("holdfast.masters/v1", "masters", &Table::new(&header, rows), items);
     Ok(())
 }
 
@@ -106,14 +104,11 @@ fn show_text(master: &Master, report: &MasterReport, owned: &[ChangeSource]) -> 
         Some(lease) => format!(", lease {lease}, {} left", human(master.lease_remaining)),
         None => ", no lease".to_owned(),
     };
-    let active = match master.last_active_unix_ms {
-        0 => String::new(),
-        _ => format!(", last active {}", last_active(master)),
-    };
+    let active = last_active(master).map(|at| format!(", last active {at}")).unwrap_or_default();
     let mut lines = vec![format!("{}  {}{lease}{active}", one_line(&master.name), state(master))];
     lines.extend(plugin::text::master_lines(report, plugin::text::now()));
     lines.extend(owned.iter().map(|source| {
-        let how = source.claimant.as_ref().map(hold).unwrap_or_default();
+        let how = source.claimant.as_ref().map(claim_text).unwrap_or_default();
         format!("  {}  {how}", one_line(&source.name))
     }));
     lines.join("\n")
@@ -157,11 +152,8 @@ fn state(master: &Master) -> &'static str {
     }
 }
 
-fn last_active(master: &Master) -> String {
-    match master.last_active_unix_ms {
-        0 => "-".to_owned(),
-        since => clock_time(since),
-    }
+fn last_active(master: &Master) -> Option<String> {
+    Some(master.last_active_unix_ms).filter(|unix_ms| *unix_ms != 0).map(clock_time)
 }
 
 fn master_json(master: &Master, report: &MasterReport) -> Value {
@@ -182,6 +174,7 @@ fn master_json(master: &Master, report: &MasterReport) -> Value {
 #[cfg(test)]
 mod tests {
     //! What is said of a master.
+
     use std::time::Duration;
 
     use super::*;

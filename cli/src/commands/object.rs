@@ -8,9 +8,9 @@ use clap::{Args, Subcommand};
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Listed, Object, Store as _};
 use serde_json::{Value, json};
 
-use crate::cluster::{CallArgs, Connection};
+use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::files::Input;
-use crate::output::{Code, Exit, Failure, Format, Outcome, Output, Progress, bytes_json, table};
+use crate::output::{Code, Exit, Failure, Format, Outcome, Output, Progress, Table, bytes_json};
 
 /// The largest body, in bytes.
 const BODY_BYTES_MAX: u64 = 64 << 20;
@@ -38,9 +38,8 @@ pub(crate) enum ObjectVerb {
     Load {
         /// Id of the object
         id: Id,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Replace an object, or one that was removed, by a file
     Replace {
@@ -66,17 +65,16 @@ pub(crate) enum ObjectVerb {
         class: Option<String>,
         /// Only objects with this metadata; repeatable
         #[arg(long = "meta", value_name = "NAME=VALUE")]
-        metadata: Vec<Entry>,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        metadata: Vec<MetadataEntry>,
+        #[command(flatten)]
+        read: ReadArgs,
     },
 }
 
 impl ObjectVerb {
     /// Whether `--local` was given.
     pub(crate) fn is_local(&self) -> bool {
-        matches!(self, Self::Load { local: true, .. } | Self::List { local: true, .. })
+        matches!(self, Self::Load { read, .. } | Self::List { read, .. } if read.local)
     }
 }
 
@@ -88,17 +86,17 @@ pub(crate) struct AboutArgs {
     pub(crate) class: String,
     /// Metadata to find it by; repeatable
     #[arg(long = "meta", value_name = "NAME=VALUE")]
-    pub(crate) metadata: Vec<Entry>,
+    pub(crate) metadata: Vec<MetadataEntry>,
 }
 
 /// A metadata entry, written `NAME=VALUE`. The name ends at the first `=`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct MetadataEntry {
     pub(crate) name: String,
     pub(crate) value: String,
 }
 
-impl FromStr for Entry {
+impl FromStr for MetadataEntry {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -114,19 +112,20 @@ impl FromStr for Entry {
 /// Carries out `holdfast object …`.
 pub(crate) async fn run(args: &ObjectArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?.reading(args.verb.is_local());
-    let shelf = Shelf { store: ClusterStore::of_client(&connection.client), connection, output };
-    let done = shelf.carry_out(&args.verb).await;
-    shelf.connection.close().await;
+    let objects =
+        Objects { store: ClusterStore::of_client(&connection.client), connection, output };
+    let done = objects.carry_out(&args.verb).await;
+    objects.connection.close().await;
     done
 }
 
-struct Shelf {
+struct Objects {
     store: ClusterStore,
     connection: Connection,
     output: Output,
 }
 
-impl Shelf {
+impl Objects {
     async fn carry_out(&self, verb: &ObjectVerb) -> Outcome<Exit> {
         match verb {
             ObjectVerb::Save { file, about } => self.save(file, about).await,
@@ -191,13 +190,13 @@ impl Shelf {
 
     async fn list(&self, filter: &Filter) -> Outcome<Exit> {
         let all = self.call("listing", self.store.list_records(filter)).await?;
-        let mut rows = table(&["ID", "CLASS", "BYTES", "METADATA"]);
-        for listed in &all {
+        let rows = all.iter().map(|listed| {
             let metadata = listed.metadata.iter().map(|(name, value)| format!("{name}={value}"));
             let metadata = metadata.collect::<Vec<_>>().join(" ");
             let bytes = listed.body_bytes.to_string();
-            rows.add_row([listed.id.to_string(), listed.class_name.clone(), bytes, metadata]);
-        }
+            [listed.id.to_string(), listed.class_name.clone(), bytes, metadata]
+        });
+        let rows = Table::new(&["ID", "CLASS", "BYTES", "METADATA"], rows);
         self.output.list("holdfast.stored/v1", "objects", &rows, all.iter().map(row).collect());
         Ok(Exit::Done)
     }
@@ -214,15 +213,15 @@ impl Shelf {
         drop(waiting);
         match answer {
             Ok(answer) => Ok(answer),
-            Err(error) => self.explain(error).await,
+            Err(error) => Err(self.explain(error).await),
         }
     }
 
-    async fn explain<T>(&self, error: Error) -> Outcome<T> {
+    async fn explain(&self, error: Error) -> Failure {
         let what = error.to_string();
-        Err(match error {
+        match error {
             Error::Unavailable { source: Some(source), .. } | Error::Refused { source, .. } => {
-                return self.connection.ok(Err(*source)).await;
+                self.connection.explain(&source).await
             }
             Error::Load { id, .. } => {
                 Failure::new(Code::Absent, format!("object {id} does not exist"))
@@ -245,7 +244,7 @@ impl Shelf {
             | Error::Cycle { .. }
             | Error::Unsteady { .. }
             | Error::Io { .. } => Failure::bug(what),
-        })
+        }
     }
 }
 
@@ -258,8 +257,8 @@ fn row(listed: &Listed) -> Value {
     })
 }
 
-fn entries(entries: &[Entry]) -> BTreeMap<String, String> {
-    let pair = |entry: &Entry| (entry.name.clone(), entry.value.clone());
+fn entries(entries: &[MetadataEntry]) -> BTreeMap<String, String> {
+    let pair = |entry: &MetadataEntry| (entry.name.clone(), entry.value.clone());
     entries.iter().map(pair).collect()
 }
 

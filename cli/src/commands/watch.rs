@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use crate::cluster::{CallArgs, Connection};
 use crate::output::{
     Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_line, print_json, print_line,
+    with_schema,
 };
 use crate::words::ObjectName;
 
@@ -132,10 +133,9 @@ fn line(revision: u64, path: &str, text: &str) -> String {
 }
 
 fn row(revision: u64, path: &str, mut event: Value) -> Value {
-    event["schema"] = json!("holdfast.watch/v1");
     event["revision"] = json!(revision.to_string());
     event["path"] = json!(path);
-    event
+    with_schema("holdfast.watch/v1", event)
 }
 
 /// Whether a path that begins with `prefix` can be of this kind.

@@ -4,11 +4,12 @@
 //! and `--data-dir=~/x`. It means the home directory there, too. Releases before this rule made a directory that
 //! is called `~`; one that holds a node's data goes on being used.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use super::input;
 use crate::output::{Code, Failure, Outcome};
+use crate::system::environment;
 
 /// What a node's data directory has.
 const IDENTITY: &str = "IDENTITY";
@@ -16,8 +17,7 @@ const IDENTITY: &str = "IDENTITY";
 /// A data directory as an absolute path.
 pub(crate) fn data_dir(dir: &Path) -> Outcome<PathBuf> {
     refuse_dash(dir)?;
-    let home = env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
-    data_dir_of(dir, home)
+    data_dir_of(dir, environment::absolute_path("HOME"))
 }
 
 /// Refuses `-` for a directory. Its user expects standard output, and would leave secrets on the disk.

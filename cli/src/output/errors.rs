@@ -17,6 +17,7 @@ use std::{fmt, io};
 
 use holdfast_node::ServeError;
 use serde_json::{Map, Value, json};
+use tokio::task::JoinError;
 
 use super::codes::Code;
 use super::escape::one_line;
@@ -175,6 +176,12 @@ impl From<ServeError> for Failure {
         let failure = Failure::new(code, error.what());
         let help = Some(error.help().to_owned()).filter(|help| !help.is_empty());
         Failure { help, ..error.cause().lines().fold(failure, Failure::and_cause) }
+    }
+}
+
+impl From<JoinError> for Failure {
+    fn from(error: JoinError) -> Failure {
+        Failure::bug(error.to_string())
     }
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod escape;
 mod progress;
 pub(crate) mod runbook;
 pub(crate) mod shell;
+mod table;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -23,13 +24,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use clap::ValueEnum;
-use comfy_table::ContentArrangement;
 use serde_json::{Value, json};
 
 pub(crate) use codes::{Code, Exit};
 pub(crate) use errors::{Failure, Outcome};
 pub(crate) use escape::{Audience, one_line};
 pub(crate) use progress::Progress;
+pub(crate) use table::{Table, or_dash};
 
 static IS_NODE: AtomicBool = AtomicBool::new(false);
 
@@ -100,9 +101,9 @@ impl Output {
     }
 
     /// Prints an answer that programs read as text. A pipe gets it unescaped.
-    pub(crate) fn answer_verbatim(self, text: &str, json: impl FnOnce() -> Value) {
+    pub(crate) fn answer_verbatim(self, text: impl AsRef<[u8]>, json: impl FnOnce() -> Value) {
         match self.format {
-            Format::Text => self.raw(text.as_bytes()),
+            Format::Text => self.bytes(&[text.as_ref(), b"\n"].concat()),
             Format::Json | Format::Jsonl => self.answer("", json),
         }
     }
@@ -111,7 +112,7 @@ impl Output {
     /// line and has the schema.
     pub(crate) fn list(self, schema: &str, member: &str, table: &Table, rows: Vec<Value>) {
         match self.format {
-            Format::Text => print(&table_text(table)),
+            Format::Text => print(&table.text()),
             Format::Json => self.answer("", || json!({ "schema": schema, member: rows })),
             Format::Jsonl => rows.into_iter().for_each(|row| print_json(&with_schema(schema, row))),
         }
@@ -120,11 +121,6 @@ impl Output {
     /// Prints stored bytes. A pipe gets them unchanged.
     pub(crate) fn bytes(self, bytes: &[u8]) {
         write(&Audience::of(&io::stdout()).bytes(bytes));
-    }
-
-    /// Like [`Output::bytes`], followed by a newline.
-    pub(crate) fn raw(self, bytes: &[u8]) {
-        self.bytes(&[bytes, b"\n"].concat());
     }
 
     /// Prints a remark on stderr, unless the format is JSON.
@@ -168,26 +164,6 @@ impl Output {
     }
 }
 
-/// A table without borders, like that of `docker ps`. Cells are escaped, so each row is one line.
-#[derive(Debug)]
-pub(crate) struct Table(comfy_table::Table);
-
-/// A table with this header.
-pub(crate) fn table(header: &[&str]) -> Table {
-    let mut table = comfy_table::Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(header.iter().copied());
-    Table(table)
-}
-
-impl Table {
-    /// Adds a row.
-    pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
-        self.0.add_row(cells.into_iter().map(|cell| one_line(cell.as_ref())));
-    }
-}
-
 /// Bytes as JSON: a string if they are UTF-8, otherwise `{"base64": …}`.
 pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
@@ -210,19 +186,9 @@ pub(crate) fn bytes_line(bytes: &[u8]) -> String {
 }
 
 /// Adds the schema to a JSON object.
-fn with_schema(schema: &str, row: Value) -> Value {
-    let mut object = row;
-    if let Value::Object(members) = &mut object {
-        members.insert("schema".to_owned(), json!(schema));
-    }
+pub(crate) fn with_schema(schema: &str, mut object: Value) -> Value {
+    object["schema"] = json!(schema);
     object
-}
-
-/// A table as text, without blanks at the ends of its lines.
-pub(crate) fn table_text(table: &Table) -> String {
-    // The library pads each cell on both sides, including the first.
-    let line = |line: String| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned();
-    table.0.lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// Marks this process as a node, which keeps running when its output cannot be written.
@@ -309,24 +275,5 @@ mod tests {
     fn a_row_of_jsonl_names_its_schema() {
         let row = with_schema("holdfast.members/v1", json!({ "node": "n1" }));
         assert_eq!(row.to_string(), r#"{"node":"n1","schema":"holdfast.members/v1"}"#);
-    }
-
-    #[test]
-    fn tables_have_no_borders_and_no_trailing_blanks() {
-        let mut members = table(&["NODE", "ROLE"]);
-        members.add_row(["n1", "leader"]);
-        members.add_row(["n12", ""]);
-        assert_eq!(table_text(&members), "NODE  ROLE\nn1    leader\nn12");
-    }
-
-    #[test]
-    fn a_row_is_one_line_whatever_its_names_hold() {
-        let mut keys = table(&["KEY", "VALUE"]);
-        keys.add_row(["a\nb\tc\u{1b}[31m", "1"]);
-        keys.add_row(["é", "2"]);
-        assert_eq!(
-            table_text(&keys),
-            "KEY                VALUE\na\\nb\\tc\\u{1b}[31m  1\né                  2"
-        );
     }
 }

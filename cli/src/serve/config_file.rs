@@ -24,41 +24,23 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ConfigFile {
-    /// Where the node keeps its data.
     pub(crate) data_dir: Option<PathBuf>,
-    /// Where clients are served.
     pub(crate) client_addr: Option<SocketAddr>,
-    /// Where other nodes are served.
     pub(crate) peer_addr: Option<SocketAddr>,
-    /// What clients are told to connect to.
     pub(crate) advertise_client: Option<String>,
-    /// What other nodes are told to connect to.
     pub(crate) advertise_peer: Option<String>,
-    /// Further names of the node for HTTP clients.
     pub(crate) allow_host: Option<Vec<String>>,
-    /// The address that other nodes are dialled from.
     pub(crate) peer_source_addr: Option<IpAddr>,
-    /// The id of the node.
     pub(crate) node_id: Option<u64>,
-    /// Client endpoints of the cluster to join.
     pub(crate) join: Option<Vec<String>>,
-    /// The seed file.
     pub(crate) seed: Option<PathBuf>,
-    /// How often a leader is heard from, in milliseconds.
     pub(crate) heartbeat_ms: Option<u64>,
-    /// Shortest silence before an election, in milliseconds.
     pub(crate) election_min_ms: Option<u64>,
-    /// Longest silence before an election, in milliseconds.
     pub(crate) election_max_ms: Option<u64>,
-    /// Log entries between two snapshots.
     pub(crate) snapshot_every_entries: Option<u64>,
-    /// Log entries kept behind a snapshot.
     pub(crate) log_keep_entries: Option<u64>,
-    /// The most that the state may take, in bytes.
     pub(crate) quota_bytes: Option<u64>,
-    /// Disk to keep free, in bytes.
     pub(crate) disk_floor_bytes: Option<u64>,
-    /// How the node writes its log: `text` or `json`.
     pub(crate) log_format: Option<LogFormat>,
 }
 

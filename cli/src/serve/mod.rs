@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use holdfast_node::{Access, Protection};
 use holdfast_proto::secrets::JoinLine;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::runtime::Builder;
 use tracing::{Level, Metadata};
 
 use crate::files::input;
 use crate::output::{Exit, Failure, Outcome, Output, become_node, shell};
+use crate::system::{StopSignals, program};
 use config_file::ConfigFile;
 
 pub(crate) use args::ServeArgs;
@@ -92,11 +92,7 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
             &config.advertise_client.clone().unwrap_or_else(|| config.client_addr.to_string())
         ),
     );
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers())
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::bug(format!("cannot start the runtime: {error}")))?;
+    let runtime = program::runtime(Builder::new_multi_thread().worker_threads(workers()))?;
     let served = runtime.block_on(async {
         let stop = stop_signal()?;
         Outcome::Ok(holdfast_node::serve_with(config, access, Box::pin(stop)).await)
@@ -123,16 +119,9 @@ fn workers() -> usize {
     processors.saturating_sub(1).max(1)
 }
 
-/// Raises the limit of open files to the highest one that this process may set. Each connection
-/// needs a descriptor, and the usual limit is for programs that call `select`.
+/// Raises the limit of open files, and warns if it stays low.
 fn raise_descriptor_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let highest = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    let reached = match setrlimit(Resource::Nofile, highest) {
-        Ok(()) => limit.maximum,
-        Err(_) => limit.current,
-    };
-    if let Some(few) = reached.filter(|reached| *reached < DESCRIPTORS_FEW) {
+    if let Some(few) = program::raise_descriptor_limit().filter(|limit| *limit < DESCRIPTORS_FEW) {
         tracing::warn!(
             "this process may open {few} files, connections included; raise the hard limit \
              (LimitNOFILE= in the unit, or ulimit -Hn)"
@@ -150,29 +139,17 @@ fn is_part_of_stopping(event: &Metadata<'_>) -> bool {
 
 /// Ends with the first SIGTERM or SIGINT; the second one ends the process.
 fn stop_signal() -> Outcome<impl Future<Output = ()>> {
-    let listen = |kind| {
-        signal(kind).map_err(|error| Failure::bug(format!("cannot listen for signals: {error}")))
-    };
-    let mut terminate = listen(SignalKind::terminate())?;
-    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut signals = StopSignals::listen()?;
     let (stop, stopped) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
-        let mut stop = Some(stop);
-        loop {
-            let exit = tokio::select! {
-                _ = terminate.recv() => Exit::Terminated,
-                _ = interrupt.recv() => Exit::Interrupted,
-            };
-            IS_STOPPING.store(true, Ordering::Relaxed);
-            match stop.take() {
-                // The receiver is gone only when the node has stopped by itself.
-                Some(stop) => drop(stop.send(())),
-                None => std::process::exit(exit.number().into()),
-            }
-        }
+        signals.next().await;
+        IS_STOPPING.store(true, Ordering::Relaxed);
+        // The receiver is gone only if the node has stopped by itself.
+        let _stopped = stop.send(());
+        std::process::exit(signals.next().await.number().into());
     });
     Ok(async move {
-        // An error would mean that the task above has ended, which it never does.
+        // The task above never drops the sender without sending.
         let _ended = stopped.await;
     })
 }

@@ -27,123 +27,50 @@ pub(crate) struct Setting {
 
 /// All of them, in the order of the command line.
 pub(crate) const SETTINGS: &[Setting] = &[
-    Setting {
-        key: "data_dir",
-        bound: "one process at a time; ~ is the home directory",
-        example: "\"/var/lib/holdfast\"",
-        value: |config| Some(quoted(config.data_dir.display())),
-    },
-    Setting {
-        key: "client_addr",
-        bound: "",
-        example: "",
-        value: |config| Some(quoted(config.client_addr)),
-    },
-    Setting {
-        key: "peer_addr",
-        bound: "",
-        example: "",
-        value: |config| Some(quoted(config.peer_addr)),
-    },
-    Setting {
-        key: "advertise_client",
-        bound: "required if client_addr is 0.0.0.0 or [::]",
-        example: "\"node1.example:7480\"",
-        value: |config| config.advertise_client.as_ref().map(quoted),
-    },
-    Setting {
-        key: "advertise_peer",
-        bound: "required if peer_addr is 0.0.0.0 or [::]",
-        example: "\"node1.example:7481\"",
-        value: |config| config.advertise_peer.as_ref().map(quoted),
-    },
-    Setting {
-        key: "allow_host",
-        bound: "at most 64 names or IP addresses",
-        example: "[\"holdfast.example\"]",
-        value: |config| {
-            let quoted: Vec<String> = config.allow_host.iter().map(quoted).collect();
-            (!quoted.is_empty()).then(|| format!("[{}]", quoted.join(", ")))
-        },
-    },
-    Setting {
-        key: "peer_source_addr",
-        bound: "an address of this machine",
-        example: "\"192.0.2.1\"",
-        value: |config| config.peer_source_addr.map(quoted),
-    },
-    Setting {
-        key: "node_id",
-        bound: "1 or more",
-        example: "1",
-        value: |config| config.node_id.map(|id| id.to_string()),
-    },
-    Setting {
-        key: "join",
-        bound: "",
-        example: "[\"node2.example:7480\", \"node3.example:7480\"]",
-        value: |config| match &config.start {
-            Start::Join(endpoints) => {
-                let quoted: Vec<String> = endpoints.iter().map(quoted).collect();
-                Some(format!("[{}]", quoted.join(", ")))
-            }
-            Start::Existing | Start::Form => None,
-        },
-    },
-    Setting {
-        key: "seed",
-        bound: "ignored once the node has joined",
-        example: "\"/etc/holdfast/seed\"",
-        value: |config| config.seed.as_ref().map(|path| quoted(path.display())),
-    },
-    Setting {
-        key: "heartbeat_ms",
-        bound: "1 or more",
-        example: "",
-        value: |config| Some(config.heartbeat_ms.to_string()),
-    },
-    Setting {
-        key: "election_min_ms",
-        bound: "more than twice heartbeat_ms",
-        example: "",
-        value: |config| Some(config.election_min_ms.to_string()),
-    },
-    Setting {
-        key: "election_max_ms",
-        bound: "more than election_min_ms",
-        example: "",
-        value: |config| Some(config.election_max_ms.to_string()),
-    },
-    Setting {
-        key: "snapshot_every_entries",
-        bound: "1 or more",
-        example: "",
-        value: |config| Some(config.snapshot_every_entries.to_string()),
-    },
-    Setting {
-        key: "log_keep_entries",
-        bound: "",
-        example: "",
-        value: |config| Some(config.log_keep_entries.to_string()),
-    },
-    Setting {
-        key: "quota_bytes",
-        bound: "1048576 or more",
-        example: "",
-        value: |config| Some(config.quota_bytes.to_string()),
-    },
-    Setting {
-        key: "disk_floor_bytes",
-        bound: "67108864 or more, or 0 for none",
-        example: "",
-        value: |config| Some(config.disk_floor_bytes.to_string()),
-    },
-    Setting {
-        key: "log_format",
-        bound: "text or json",
-        example: "",
-        value: |config| Some(quoted(config.log_format.name())),
-    },
+    Setting::new("data_dir", |config| Some(quoted(config.data_dir.display())))
+        .bound("one process at a time; ~ is the home directory")
+        .example("\"/var/lib/holdfast\""),
+    Setting::new("client_addr", |config| Some(quoted(config.client_addr))),
+    Setting::new("peer_addr", |config| Some(quoted(config.peer_addr))),
+    Setting::new("advertise_client", |config| config.advertise_client.as_ref().map(quoted))
+        .bound("required if client_addr is 0.0.0.0 or [::]")
+        .example("\"node1.example:7480\""),
+    Setting::new("advertise_peer", |config| config.advertise_peer.as_ref().map(quoted))
+        .bound("required if peer_addr is 0.0.0.0 or [::]")
+        .example("\"node1.example:7481\""),
+    Setting::new("allow_host", |config| quoted_list(&config.allow_host))
+        .bound("at most 64 names or IP addresses")
+        .example("[\"holdfast.example\"]"),
+    Setting::new("peer_source_addr", |config| config.peer_source_addr.map(quoted))
+        .bound("an address of this machine")
+        .example("\"192.0.2.1\""),
+    Setting::new("node_id", |config| config.node_id.map(|id| id.to_string()))
+        .bound("1 or more")
+        .example("1"),
+    Setting::new("join", |config| match &config.start {
+        Start::Join(endpoints) => quoted_list(endpoints),
+        Start::Existing | Start::Form => None,
+    })
+    .example("[\"node2.example:7480\", \"node3.example:7480\"]"),
+    Setting::new("seed", |config| config.seed.as_ref().map(|path| quoted(path.display())))
+        .bound("ignored once the node has joined")
+        .example("\"/etc/holdfast/seed\""),
+    Setting::new("heartbeat_ms", |config| Some(config.heartbeat_ms.to_string())).bound("1 or more"),
+    Setting::new("election_min_ms", |config| Some(config.election_min_ms.to_string()))
+        .bound("more than twice heartbeat_ms"),
+    Setting::new("election_max_ms", |config| Some(config.election_max_ms.to_string()))
+        .bound("more than election_min_ms"),
+    Setting::new("snapshot_every_entries", |config| {
+        Some(config.snapshot_every_entries.to_string())
+    })
+    .bound("1 or more"),
+    Setting::new("log_keep_entries", |config| Some(config.log_keep_entries.to_string())),
+    Setting::new("quota_bytes", |config| Some(config.quota_bytes.to_string()))
+        .bound("1048576 or more"),
+    Setting::new("disk_floor_bytes", |config| Some(config.disk_floor_bytes.to_string()))
+        .bound("67108864 or more, or 0 for none"),
+    Setting::new("log_format", |config| Some(quoted(config.log_format.name())))
+        .bound("text or json"),
 ];
 
 /// The keys of a configuration file.
@@ -152,6 +79,18 @@ pub(crate) fn keys() -> impl Iterator<Item = &'static str> {
 }
 
 impl Setting {
+    const fn new(key: &'static str, value: fn(&Config) -> Option<String>) -> Setting {
+        Setting { key, bound: "", example: "", value }
+    }
+
+    const fn bound(self, bound: &'static str) -> Setting {
+        Setting { bound, ..self }
+    }
+
+    const fn example(self, example: &'static str) -> Setting {
+        Setting { example, ..self }
+    }
+
     /// Its flag, with help and variable, as `serve` has it.
     pub(crate) fn arg(&self) -> Option<Arg> {
         flags().get_arguments().find(|arg| arg.get_id() == self.key).cloned()
@@ -204,6 +143,12 @@ fn flags() -> Command {
 /// A string as toml writes it.
 fn quoted(text: impl Display) -> String {
     toml::Value::String(text.to_string()).to_string()
+}
+
+/// A list of strings in TOML; `None` if it is empty.
+fn quoted_list(texts: &[String]) -> Option<String> {
+    let quoted: Vec<String> = texts.iter().map(quoted).collect();
+    (!quoted.is_empty()).then(|| format!("[{}]", quoted.join(", ")))
 }
 
 #[cfg(test)]

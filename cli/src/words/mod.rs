@@ -1,4 +1,6 @@
-//! Names, durations and counts, as users type and read them. The node has the wording that its status page shares.
+//! Names, durations and counts, as users type and read them.
+//!
+//! The wording that the status page also uses is defined in the node, and re-exported here.
 
 mod names;
 mod nearest;

@@ -4,11 +4,11 @@
 //! `$XDG_DATA_HOME/holdfast/local/<name>/n1` and so on, unless told otherwise. A throw-away cluster
 //! keeps both under one directory of its own.
 
-use std::env;
 use std::path::{Path, PathBuf};
 
 use super::name::LocalName;
 use crate::output::{Code, Failure, Outcome, shell};
+use crate::system::environment;
 use crate::words::node_name;
 
 /// The files of one local cluster.
@@ -74,15 +74,10 @@ impl Places {
 }
 
 fn base_dir(variable: &str, below_home: &str) -> Outcome<PathBuf> {
-    if let Some(dir) = env::var_os(variable).map(PathBuf::from).filter(|dir| dir.is_absolute()) {
-        return Ok(dir);
-    }
-    match env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()) {
-        Some(home) => Ok(home.join(below_home)),
-        None => {
-            Err(Failure::new(Code::LocalFiles, "there is no place for a local cluster's files")
-                .cause(format!("neither {variable} nor HOME holds an absolute path"))
-                .help(format!("set HOME or {variable}")))
-        }
-    }
+    let default = || Some(environment::absolute_path("HOME")?.join(below_home));
+    environment::absolute_path(variable).or_else(default).ok_or_else(|| {
+        Failure::new(Code::LocalFiles, "there is no place for a local cluster's files")
+            .cause(format!("neither {variable} nor HOME holds an absolute path"))
+            .help(format!("set HOME or {variable}"))
+    })
 }

@@ -13,8 +13,12 @@ use std::{fs, io};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
+use crate::system::Stat;
+
 /// How often a process that is to end is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+const STATE_FIELD: usize = 3;
+const START_FIELD: usize = 22;
 
 /// One particular process, now and for ever.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +44,14 @@ pub(crate) enum ProcessState {
 }
 
 impl ProcessState {
+    fn of(stat: &Stat) -> Self {
+        match stat.field(STATE_FIELD) {
+            Some('T' | 't') => Self::Paused,
+            Some('Z' | 'X' | 'x') | None => Self::Stopped,
+            Some(_) => Self::Running,
+        }
+    }
+
     /// As `ps` prints it.
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -54,18 +66,17 @@ impl ProcessId {
     /// The process that has this pid now; none if there is none.
     pub(crate) fn of(pid: u32) -> Option<Self> {
         let pid = i32::try_from(pid).ok()?;
-        let stat = Stat::read(pid)?;
-        Some(Self { pid, start_ticks: stat.start_ticks.to_owned(), boot_id: boot_id() })
+        Some(Self { pid, start_ticks: Stat::read(pid)?.field(START_FIELD)?, boot_id: boot_id() })
     }
 
     /// What it is up to.
     pub(crate) fn state(&self) -> ProcessState {
-        match Stat::read(self.pid) {
-            Some(stat) if stat.start_ticks == self.start_ticks && boot_id() == self.boot_id => {
-                stat.state
-            }
-            _ => ProcessState::Stopped,
-        }
+        let is_same = |stat: &Stat| {
+            stat.field(START_FIELD).as_ref() == Some(&self.start_ticks) && boot_id() == self.boot_id
+        };
+        Stat::read(self.pid)
+            .filter(is_same)
+            .map_or(ProcessState::Stopped, |it| ProcessState::of(&it))
     }
 
     /// Sends a signal; false if the process is gone.
@@ -102,33 +113,6 @@ impl ProcessId {
     }
 }
 
-/// What `/proc/PID/stat` says, as far as we need it.
-struct Stat {
-    state: ProcessState,
-    start_ticks: String,
-}
-
-impl Stat {
-    fn read(pid: i32) -> Option<Self> {
-        Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-    }
-
-    /// The command name stands in brackets and may itself hold brackets and blanks, so that
-    /// counting begins behind the last one (proc_pid_stat(5)).
-    fn parse(text: &str) -> Option<Self> {
-        let (_, rest) = text.rsplit_once(')')?;
-        let mut fields = rest.split_whitespace();
-        let state = match fields.next()? {
-            "T" | "t" => ProcessState::Paused,
-            "Z" | "X" | "x" => ProcessState::Stopped,
-            _ => ProcessState::Running,
-        };
-        // Field 3 was the state; 22 is the start time, so 18 lie between them.
-        let start_ticks = fields.nth(18)?.to_owned();
-        Some(Self { state, start_ticks })
-    }
-}
-
 /// Changes with every boot; empty where the kernel does not tell.
 fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")
@@ -139,6 +123,7 @@ fn boot_id() -> String {
 #[cfg(test)]
 mod tests {
     //! A process is recognised, and a stranger under its number is not.
+
     use std::process::{Command, Stdio};
 
     use super::*;
@@ -146,10 +131,10 @@ mod tests {
     #[test]
     fn stat_lines_with_odd_names_parse() {
         let numbers: Vec<String> = (4..=52).map(|n| n.to_string()).collect();
-        let stat = Stat::parse(&format!("12 (a) b (c) T {}", numbers.join(" "))).unwrap();
-        assert_eq!(stat.start_ticks, "22");
-        assert_eq!(stat.state, ProcessState::Paused);
-        assert!(Stat::parse("12 (cut").is_none());
+        let stat = Stat::parse(format!("12 (a) b (c) T {}", numbers.join(" ")).as_bytes()).unwrap();
+        assert_eq!(stat.field(START_FIELD), Some(22));
+        assert_eq!(ProcessState::of(&stat), ProcessState::Paused);
+        assert!(Stat::parse(b"12 (cut").is_none());
     }
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use holdfast_node::plugin::{Layout, Takeover};
 use holdfast_node::words::ago;
 
 use super::{MasterReport, Report, SourceReport};
-use crate::output::{one_line, table, table_text};
+use crate::output::{Table, one_line, or_dash};
 use crate::words::counted;
 
 pub(crate) use holdfast_node::plugin::text::owns;
@@ -53,8 +53,9 @@ pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
 
 /// The cells of a master under [`MASTER_COLUMNS`].
 pub(crate) fn master_cells(report: &MasterReport, now: Duration) -> [String; 3] {
-    let takeover = report.takeover().map_or_else(absent, |t| takeover_text(t, now));
-    [layout(report), report.schedulers().map_or_else(absent, count), takeover]
+    let layout = or_dash(report.layout().map(Layout::name));
+    let takeover = or_dash(report.takeover().map(|t| takeover_text(t, now)));
+    [layout, or_dash(report.schedulers().map(count)), takeover]
 }
 
 /// What `master show` prints below the master.
@@ -72,7 +73,7 @@ pub(crate) fn master_lines(report: &MasterReport, now: Duration) -> Vec<String> 
 
 /// "12 s ago", "never", or "14 min ago (overdue)".
 pub(crate) fn last_poll(source: &SourceReport, now: Duration) -> String {
-    let finished = text::last_poll(source, now).unwrap_or_else(absent);
+    let finished = or_dash(text::last_poll(source, now));
     if source.overdue_since_unix_ms().is_some() {
         format!("{finished} (overdue)")
     } else {
@@ -104,15 +105,12 @@ pub(crate) fn warnings<'a>(
 /// The masters that are alive, and the newest take-over by any master.
 fn masters_block(masters: &[MasterReport], now: Duration) -> Vec<String> {
     let alive: Vec<_> = masters.iter().filter(|m| m.has_status() && m.lease.is_some()).collect();
-    let mut rows = table(&["MASTER", "LAYOUT", "SCHEDULERS", "CHANGE SOURCES"]);
-    for report in alive.iter().take(MASTERS_MAX) {
+    let rows = alive.iter().take(MASTERS_MAX).map(|report| {
         let [layout, schedulers, _] = master_cells(report, now);
-        rows.add_row([report.name.clone(), layout, schedulers, owns(report)]);
-    }
-    let mut lines = Vec::new();
-    if !alive.is_empty() {
-        lines.push(table_text(&rows));
-    }
+        [report.name.clone(), layout, schedulers, owns(report)]
+    });
+    let table = Table::new(&["MASTER", "LAYOUT", "SCHEDULERS", "CHANGE SOURCES"], rows);
+    let mut lines = Vec::from_iter((!alive.is_empty()).then(|| table.text()));
     lines.extend(left_out(alive.len(), MASTERS_MAX, "master", "master list"));
     let takeovers = masters.iter().filter_map(|m| Some((&m.name, m.takeover()?)));
     lines.extend(takeovers.max_by_key(|(_, t)| t.at_unix_ms).map(|(heir, takeover)| {
@@ -131,12 +129,9 @@ fn sources_block(sources: &[SourceReport], now: Duration) -> Vec<String> {
         let is_on_time = s.overdue_since_unix_ms().is_none();
         (is_on_time, s.master.is_some(), !s.has_poll(), s.finished_unix_ms())
     });
-    let mut rows = table(&["CHANGESOURCE", "OWNER", "LAST POLL"]);
-    for source in shown.iter().take(SHOWN_MAX) {
-        let owner = source.master.clone().unwrap_or_else(absent);
-        rows.add_row([source.name.clone(), owner, last_poll(source, now)]);
-    }
-    let mut lines = vec![table_text(&rows)];
+    let rows = shown.iter().take(SHOWN_MAX);
+    let rows = rows.map(|it| [it.name.clone(), or_dash(it.master.as_ref()), last_poll(it, now)]);
+    let mut lines = vec![Table::new(&["CHANGESOURCE", "OWNER", "LAST POLL"], rows).text()];
     lines.extend(left_out(shown.len(), SHOWN_MAX, "change source", "changesource list"));
     lines
 }
@@ -145,10 +140,6 @@ fn sources_block(sources: &[SourceReport], now: Duration) -> Vec<String> {
 fn left_out(all: usize, shown: usize, noun: &str, command: &str) -> Option<String> {
     let more = format!("more {noun}");
     (all > shown).then(|| format!("and {}: holdfast {command}", counted(all - shown, &more)))
-}
-
-fn layout(report: &MasterReport) -> String {
-    report.layout().map_or("-", Layout::name).to_owned()
 }
 
 /// "claims of master-a, 3 min ago"
@@ -163,8 +154,4 @@ fn names_text(names: &[String]) -> String {
         1..=SHOWN_MAX => names.join(", "),
         _ => format!("{}, … ({} in all; see -o json)", names[..SHOWN_MAX].join(", "), count(names)),
     }
-}
-
-fn absent() -> String {
-    "-".to_owned()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_node::diagnosis::round_trip;
 
 use super::{Assessment, NodeView};
-use crate::output::{one_line, table, table_text};
+use crate::output::{Table, one_line, or_dash};
 use crate::words::{clock_time, counted, fine, human, listed, node_name};
 
 /// The verdict, a summary, and a line for everything that is wrong.
@@ -41,18 +41,17 @@ pub(crate) fn out_of_reach(assessment: &Assessment) -> Option<String> {
 
 /// Each link with its round trip and its last error.
 pub(crate) fn link_table(assessment: &Assessment) -> String {
-    let mut rows = table(&["FROM", "TO", "ROUND TRIP", "LINK", "LAST ERROR"]);
-    for (from, link) in assessment.links() {
+    let rows = assessment.links().map(|(from, link)| {
         let state = if link.failing { "failing" } else { "working" };
-        rows.add_row([
+        [
             node_name(from),
             node_name(link.node_id),
-            round_trip(link).map_or("-".to_owned(), fine),
+            or_dash(round_trip(link).map(fine)),
             format!("{state} for {}", human(Duration::from_millis(link.since_ms))),
-            if link.last_error.is_empty() { "-".to_owned() } else { link.last_error.clone() },
-        ]);
-    }
-    table_text(&rows)
+            or_dash(Some(&link.last_error).filter(|error| !error.is_empty())),
+        ]
+    });
+    Table::new(&["FROM", "TO", "ROUND TRIP", "LINK", "LAST ERROR"], rows).text()
 }
 
 impl Assessment {

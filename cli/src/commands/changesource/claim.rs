@@ -9,7 +9,7 @@ use holdfast_client::{ChangeSource, Claimant, Claimed, Instance, OpenedLease};
 use serde_json::{Value, json};
 
 use crate::cluster::Connection;
-use crate::output::{Code, Failure, Outcome, Output, shell};
+use crate::output::{Code, Failure, Outcome, Output, or_dash, shell};
 use crate::words::{human, millis};
 
 pub(super) async fn claim(
@@ -65,7 +65,7 @@ pub(super) fn granted(name: &str, master: &str, claimed: Claimed) -> Outcome<u64
         Claimed::Granted { token } => Ok(token),
         Claimed::AlreadyClaimed(owner) => Err(Failure::new(
             Code::Claimed,
-            format!("{name} is owned by {} ({})", owner.master_name, hold(&owner)),
+            format!("{name} is owned by {} ({})", owner.master_name, claim_text(&owner)),
         )
         .help(format!(
             "wait for it, or take it: {}",
@@ -104,7 +104,7 @@ pub(super) async fn release(
     if !is_released {
         let owner = find(connection, name).await?.claimant;
         let now = owner.map_or("nobody owns it".to_owned(), |owner| {
-            format!("{} owns it ({})", owner.master_name, hold(&owner))
+            format!("{} owns it ({})", owner.master_name, claim_text(&owner))
         });
         let fence = fence.unwrap_or_default();
         return Err(Failure::new(
@@ -130,7 +130,7 @@ pub(crate) async fn find(connection: &Connection, name: &str) -> Outcome<ChangeS
 }
 
 /// "fence 12, lease 6.8 s left"
-pub(crate) fn hold(claimant: &Claimant) -> String {
+pub(crate) fn claim_text(claimant: &Claimant) -> String {
     match claimant.lease {
         Some(_) => {
             format!("fence {}, lease {} left", claimant.token, human(claimant.lease_remaining))
@@ -140,15 +140,9 @@ pub(crate) fn hold(claimant: &Claimant) -> String {
 }
 
 /// The owner, the fence, and how long the lease has to run.
-pub(crate) fn owner_cells(claimant: Option<&Claimant>) -> [String; 3] {
-    let none = || "-".to_owned();
-    claimant.map_or_else(
-        || [none(), none(), none()],
-        |owner| {
-            let left = owner.lease.map_or_else(none, |_| human(owner.lease_remaining));
-            [owner.master_name.clone(), owner.token.to_string(), left]
-        },
-    )
+pub(crate) fn owner_cells(owner: Option<&Claimant>) -> [String; 3] {
+    let left = owner.and_then(|owner| owner.lease.map(|_| human(owner.lease_remaining)));
+    [or_dash(owner.map(|it| &it.master_name)), or_dash(owner.map(|it| it.token)), or_dash(left)]
 }
 
 /// A change source for scripts.
@@ -174,22 +168,14 @@ pub(crate) fn claimant_json(claimant: &Claimant) -> Value {
 #[cfg(test)]
 mod tests {
     //! What is said of an owner, to the letter.
-    use super::*;
 
-    fn owner(lease: Option<u64>) -> Claimant {
-        Claimant {
-            master: 3,
-            master_name: "master-a".to_owned(),
-            token: 12,
-            lease,
-            lease_remaining: Duration::from_millis(6_800),
-        }
-    }
+    use super::*;
+    use crate::cluster::testing::claimant;
 
     #[test]
     fn a_claim_that_comes_too_late_names_the_owner() {
-        let failure =
-            granted("git-main", "master-c", Claimed::AlreadyClaimed(owner(Some(9)))).unwrap_err();
+        let failure = granted("git-main", "master-c", Claimed::AlreadyClaimed(claimant(Some(9))))
+            .unwrap_err();
         assert_eq!(failure.code.exit().number(), 1);
         assert_eq!(
             anstream::adapter::strip_str(&failure.to_text()).to_string(),
@@ -197,7 +183,7 @@ mod tests {
              wait for it, or take it: holdfast changesource move git-main master-c"
         );
         assert_eq!(failure.to_json()["fence"], "12");
-        assert_eq!(hold(&owner(None)), "fence 12, no lease");
+        assert_eq!(claim_text(&claimant(None)), "fence 12, no lease");
         let claimed = Claimed::Granted { token: 13 };
         assert_eq!(granted("git-main", "master-c", claimed), Ok(13));
     }
@@ -207,7 +193,7 @@ mod tests {
         let mut source = ChangeSource {
             id: 5,
             name: "git-main".to_owned(),
-            claimant: Some(owner(Some(9))),
+            claimant: Some(claimant(Some(9))),
             group: Some("project".to_owned()),
         };
         assert_eq!(

@@ -8,18 +8,17 @@ use clap::Subcommand;
 use holdfast_client::ChangeSource;
 use serde_json::{Value, json};
 
-use super::claim::{claimant_json, find, hold, owner_cells};
-use crate::cluster::Connection;
-use crate::output::{Code, Failure, Outcome, Output, shell, table};
+use super::claim::{claim_text, claimant_json, find, owner_cells};
+use crate::cluster::{Connection, ReadArgs};
+use crate::output::{Code, Failure, Outcome, Output, Table, shell};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupVerb {
     /// List the groups with their change sources and owners
     #[command(visible_alias = "ls")]
     List {
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Add a change source to a group; exit 1 unless both are free
     Join {
@@ -38,7 +37,7 @@ pub(crate) enum GroupVerb {
 /// Carries out `holdfast changesource group …`.
 pub(crate) async fn run(connection: &Connection, verb: &GroupVerb, output: Output) -> Outcome<()> {
     match verb {
-        GroupVerb::List { local } => list(&connection.reading(*local), output).await,
+        GroupVerb::List { read } => list(&connection.reading(read.local), output).await,
         GroupVerb::Join { name, group } => join(connection, name, group, output).await,
         GroupVerb::Leave { name } => leave(connection, name, output).await,
     }
@@ -47,11 +46,11 @@ pub(crate) async fn run(connection: &Connection, verb: &GroupVerb, output: Outpu
 async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     let sources = connection.call(connection.client.change_sources().list(None, None)).await?;
     let groups = by_group(&sources);
-    let mut rows = table(&["GROUP", "OWNER", "FENCE", "LEASE LEFT", "CHANGESOURCES"]);
-    for (group, members) in &groups {
+    let rows = groups.iter().map(|(group, members)| {
         let [owner, fence, left] = owner_cells(members[0].claimant.as_ref());
-        rows.add_row([(*group).to_owned(), owner, fence, left, names(members).join(", ")]);
-    }
+        [(*group).to_owned(), owner, fence, left, names(members).join(", ")]
+    });
+    let rows = Table::new(&["GROUP", "OWNER", "FENCE", "LEASE LEFT", "CHANGESOURCES"], rows);
     let json = groups.iter().map(|(group, members)| group_json(group, members)).collect();
     output.list("holdfast.groups/v1", "groups", &rows, json);
     Ok(())
@@ -144,7 +143,7 @@ async fn with_owner(
 /// The failure, with the names of what is owned and by whom.
 fn named(source: &ChangeSource, failure: Failure) -> Failure {
     let Some(owner) = &source.claimant else { return failure };
-    let what = format!("{} is owned by {} ({})", source.name, owner.master_name, hold(owner));
+    let what = format!("{} is owned by {} ({})", source.name, owner.master_name, claim_text(owner));
     let release = shell::command("changesource release", &[&source.name], &[]);
     let help = format!("release it first: {release}");
     Failure { what, ..failure }.help(help).field("owner", &owner.master_name)
@@ -154,22 +153,12 @@ fn named(source: &ChangeSource, failure: Failure) -> Failure {
 mod tests {
     //! What is said of groups, to the letter.
 
-    use std::time::Duration;
-
-    use holdfast_client::Claimant;
-
     use super::*;
+    use crate::cluster::testing::claimant;
 
     fn source(name: &str, group: Option<&str>) -> ChangeSource {
-        let claimant = Claimant {
-            master: 3,
-            master_name: "master-a".to_owned(),
-            token: 12,
-            lease: None,
-            lease_remaining: Duration::ZERO,
-        };
         let group = group.map(str::to_owned);
-        ChangeSource { id: 5, name: name.to_owned(), claimant: Some(claimant), group }
+        ChangeSource { id: 5, name: name.to_owned(), claimant: Some(claimant(None)), group }
     }
 
     #[test]

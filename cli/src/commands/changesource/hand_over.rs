@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_client::{ChangeSource, Error, Master};
 
-use super::claim::{find, granted, hold, say_granted};
+use super::claim::{claim_text, find, granted, say_granted};
 use crate::cluster::Connection;
 use crate::output::{Code, Failure, Outcome, Output, shell};
 use crate::words::nearest;
@@ -36,20 +36,21 @@ pub(super) async fn run(
     let mut source = find(connection, name).await?;
     loop {
         // In this order, a master that has left the line because it was its turn is seen as the owner.
-        let line = line(connection, source.id).await?;
+        let queue = queue(connection, source.id).await?;
         source = find(connection, name).await?;
         let owner = source.claimant.as_ref();
         if let Some(owner) = owner.filter(|owner| owner.master_name == master) {
-            say_moved(output, name, master, owner.token, has_moved);
+            let did = if has_moved { "moved" } else { "unchanged" };
+            say_granted(output, did, name, master, owner.token);
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(came_between(&source, master));
+            return Err(overtaken(&source, master));
         }
-        let Some(place) = line.iter().position(|waiting| waiting.name == master) else {
-            return by_hand(connection, &source, &line, master, output).await;
+        let Some(place) = queue.iter().position(|waiting| waiting.name == master) else {
+            return by_hand(connection, &source, &queue, master, output).await;
         };
-        for ahead in &line[..place] {
+        for ahead in &queue[..place] {
             put_behind(connection, source.id, ahead).await?;
         }
         if let Some(owner) = owner {
@@ -60,15 +61,8 @@ pub(super) async fn run(
     }
 }
 
-fn say_moved(output: Output, name: &str, master: &str, fence: u64, has_moved: bool) {
-    match has_moved {
-        true => say_granted(output, "moved", name, master, fence),
-        false => say_granted(output, "unchanged", name, master, fence),
-    }
-}
-
 /// The masters that wait for a change source, in the order in which they will get it.
-async fn line(connection: &Connection, source: i64) -> Outcome<Vec<Master>> {
+async fn queue(connection: &Connection, source: i64) -> Outcome<Vec<Master>> {
     let leases = connection.call(connection.client.change_sources().waiting(source)).await?;
     let Some(leases) = leases else {
         let what = "the node that answers does not say which masters wait";
@@ -105,15 +99,15 @@ async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Ou
 async fn by_hand(
     connection: &Connection,
     source: &ChangeSource,
-    line: &[Master],
+    queue: &[Master],
     master: &str,
     output: Output,
 ) -> Outcome<()> {
     let owner = source.claimant.as_ref().filter(|owner| owner.lease.is_none());
     let masters = connection.call(connection.client.masters().list()).await?;
     let known = masters.iter().find(|known| known.name == master);
-    let (Some(owner), Some(known), []) = (owner, known, line) else {
-        return Err(not_waiting(source, line, master));
+    let (Some(owner), Some(known), []) = (owner, known, queue) else {
+        return Err(not_waiting(source, queue, master));
     };
     let sources = connection.client.change_sources();
     connection.call(sources.release(source.id, owner.token)).await?;
@@ -123,13 +117,13 @@ async fn by_hand(
     Ok(())
 }
 
-fn not_waiting(source: &ChangeSource, line: &[Master], master: &str) -> Failure {
+fn not_waiting(source: &ChangeSource, queue: &[Master], master: &str) -> Failure {
     let name = &source.name;
     let stays = match &source.claimant {
-        Some(owner) => format!("{name} stays with {} ({})", owner.master_name, hold(owner)),
+        Some(owner) => format!("{name} stays with {} ({})", owner.master_name, claim_text(owner)),
         None => format!("{name} stays free"),
     };
-    let waiting: Vec<&str> = line.iter().map(|waiting| waiting.name.as_str()).collect();
+    let waiting: Vec<&str> = queue.iter().map(|waiting| waiting.name.as_str()).collect();
     let failure = Failure::new(Code::NotWaiting, format!("{stays}: {master} does not wait for it"))
         .field("candidates", waiting.join(","));
     match nearest(master, waiting.iter().copied()).or(waiting.first().copied()) {
@@ -144,7 +138,7 @@ fn not_waiting(source: &ChangeSource, line: &[Master], master: &str) -> Failure 
     }
 }
 
-fn came_between(source: &ChangeSource, master: &str) -> Failure {
+fn overtaken(source: &ChangeSource, master: &str) -> Failure {
     let name = &source.name;
     let failure = match &source.claimant {
         Some(owner) => {
@@ -161,9 +155,8 @@ fn came_between(source: &ChangeSource, master: &str) -> Failure {
 mod tests {
     //! What is said of a master that cannot have a change source.
 
-    use holdfast_client::Claimant;
-
     use super::*;
+    use crate::cluster::testing::claimant;
 
     fn master(name: &str) -> Master {
         Master {
@@ -179,17 +172,10 @@ mod tests {
 
     #[test]
     fn candidates_are_named() {
-        let claimant = Claimant {
-            master: 3,
-            master_name: "master-a".to_owned(),
-            token: 12,
-            lease: Some(9),
-            lease_remaining: Duration::from_millis(6_800),
-        };
         let (id, name) = (5, "git-main".to_owned());
-        let source = ChangeSource { id, name, claimant: Some(claimant), group: None };
-        let line = [master("master-b"), master("master-c")];
-        let failure = not_waiting(&source, &line, "mastr-c");
+        let source = ChangeSource { id, name, claimant: Some(claimant(Some(9))), group: None };
+        let queue = [master("master-b"), master("master-c")];
+        let failure = not_waiting(&source, &queue, "mastr-c");
         assert_eq!(
             anstream::adapter::strip_str(&failure.to_text()).to_string(),
             "error[not-waiting]: git-main stays with master-a (fence 12, lease 6.8 s left): mastr-c does not \

@@ -12,8 +12,8 @@ use holdfast_client::ChangeSource;
 use serde_json::{Value, json};
 
 use crate::cluster::plugin::{self, SourceReport};
-use crate::cluster::{CallArgs, Connection};
-use crate::output::{Exit, Format, Outcome, Output, Table, table, table_text};
+use crate::cluster::{CallArgs, Connection, ReadArgs};
+use crate::output::{Exit, Format, Outcome, Output, Table, or_dash};
 use crate::words::parse_duration;
 use claim::{claim, owner_cells, release, source_json};
 use group::GroupVerb;
@@ -47,9 +47,8 @@ pub(crate) enum ChangesourceVerb {
         /// Only change sources of masters that share a database; -o jsonl lists them only with this flag
         #[arg(long)]
         shared: bool,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Claim a change source for a master; exit 1 if it is owned
     Claim {
@@ -101,10 +100,10 @@ type Recorded<'a> = (&'a ChangeSource, Option<&'a SourceReport>);
 pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {
-        ChangesourceVerb::List { master, owned, free, shared, local } => {
+        ChangesourceVerb::List { master, owned, free, shared, read } => {
             let is_owned = (*owned || *free).then_some(*owned);
             let filter = Filter { master: master.as_deref(), is_owned, is_shared_only: *shared };
-            list(&connection.reading(*local), filter, output).await
+            list(&connection.reading(read.local), filter, output).await
         }
         ChangesourceVerb::Claim { name, master, ttl } => {
             claim(&connection, name, master, *ttl, output).await
@@ -157,7 +156,7 @@ async fn list(connection: &Connection, filter: Filter<'_>, output: Output) -> Ou
         output.list(schema, "changesources", &rows, found);
     } else {
         output.answer_lines(
-            table_text(&rows).lines(),
+            rows.text().lines(),
             || json!({ "schema": schema, "changesources": found, SHARED_MEMBER: shared }),
         );
     }
@@ -167,29 +166,25 @@ async fn list(connection: &Connection, filter: Filter<'_>, output: Output) -> Ou
 
 /// The table of `list`, and the warnings about its rows.
 fn list_text(found: &[Recorded<'_>], shared: &[&SourceReport]) -> (Table, Vec<String>) {
-    let none = || "-".to_owned();
     let mut listed = Vec::new();
     // After a move to a shared database, the cluster keeps a free record of a source that runs there.
     for (source, report) in found.iter().filter(|(_, r)| !r.is_some_and(|r| r.is_shared)) {
         let [owner, fence, left] = owner_cells(source.claimant.as_ref());
-        let group = source.group.clone().unwrap_or_else(none);
+        let group = or_dash(source.group.as_ref());
         listed.push((vec![source.name.clone(), owner, fence, left, group], *report));
     }
     for report in shared {
-        let owner = report.master.clone().unwrap_or_else(none);
-        listed.push((vec![report.name.clone(), owner, none(), none(), none()], Some(*report)));
+        let cells = [Some(&report.name), report.master.as_ref(), None, None, None];
+        listed.push((cells.map(or_dash).to_vec(), Some(*report)));
     }
     let reports: Vec<&SourceReport> = listed.iter().filter_map(|(_, report)| *report).collect();
     let has_polls = reports.iter().any(|report| report.has_poll());
     let mut header = vec!["CHANGESOURCE", "OWNER", "FENCE", "LEASE LEFT", "GROUP"];
     header.extend(has_polls.then_some("LAST POLL"));
-    let mut rows = table(&header);
     let now = plugin::text::now();
-    for (mut cells, report) in listed {
-        if has_polls {
-            cells.push(report.map_or_else(none, |report| plugin::text::last_poll(report, now)));
-        }
-        rows.add_row(cells);
-    }
-    (rows, plugin::text::warnings(reports, now))
+    let rows = listed.into_iter().map(|(cells, report)| {
+        let poll = || or_dash(report.map(|report| plugin::text::last_poll(report, now)));
+        cells.into_iter().chain(has_polls.then(poll))
+    });
+    (Table::new(&header, rows), plugin::text::warnings(reports, now))
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{CallArgs, Connection, credential};
 use crate::files::Destination;
-use crate::output::{Code, Exit, Failure, Outcome, Output, shell, table};
+use crate::output::{Code, Exit, Failure, Outcome, Output, Table, shell, with_schema};
 use format::CredentialFormat;
 
 #[derive(Debug, Args)]
@@ -135,14 +135,16 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     let v1::ListTrustResponse { mut credentials, rotating, .. } =
         connection.call(connection.client.trust().list()).await?;
     credentials.sort_by(|one, other| one.name.cmp(&other.name));
-    let (mut rows, mut json) = (table(&["NAME", "ROLE", "NAMESPACES"]), Vec::new());
-    for credential in &credentials {
-        rows.add_row([&credential.name, role(credential), &credential.namespaces.join(",")]);
+    let rows = credentials
+        .iter()
+        .map(|it| [it.name.clone(), role(it).to_owned(), it.namespaces.join(",")]);
+    let table = Table::new(&["NAME", "ROLE", "NAMESPACES"], rows);
+    let json = credentials.iter().map(|credential| {
         let mut row = row(credential);
         row["rotating"] = json!(rotating.contains(&credential.name));
-        json.push(row);
-    }
-    output.list("holdfast.clients/v1", "clients", &rows, json);
+        row
+    });
+    output.list("holdfast.clients/v1", "clients", &table, json.collect());
     for name in rotating {
         output.note(&format!("The old file of {name} still works: {}", finish_line(&name)));
     }
@@ -197,9 +199,7 @@ async fn add(
     let (name, role, place) = (&new.name, role(&credential), written.place());
     let mut lines = vec![format!("added {name} ({role}); its credential is in {place}")];
     lines.extend(written.hints(&file));
-    let mut json = row(&credential);
-    json["schema"] = json!("holdfast.clients.add/v1");
-    written.answer(output, lines, json);
+    written.answer(output, lines, with_schema("holdfast.clients.add/v1", row(&credential)));
     Ok(())
 }
 

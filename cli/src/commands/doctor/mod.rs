@@ -16,10 +16,10 @@ use serde_json::{Value, json};
 use super::status::{last_backup, security};
 use crate::cluster::status::{self, Assessment, NodeView, Verdict};
 use crate::cluster::{ClusterArgs, Probe, connect, endpoints};
-use crate::output::{Code, Exit, Outcome, Output, one_line, table, table_text};
+use crate::output::{Code, Exit, Outcome, Output, Table, one_line, or_dash};
 use crate::words::{counted, fine, fine_millis, human, member_role, millis, node_name};
 
-pub(crate) const DOCTOR_EXITS: &str = "\
+pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
   0    healthy, and no check warns
   1    healthy, but a check warns
@@ -89,8 +89,7 @@ fn text(cluster: &Assessment, findings: &[Finding], took: Duration) -> String {
 }
 
 fn node_table(cluster: &Assessment) -> String {
-    let mut rows = table(&["NODE", "ROLE", "STATE", "VERSION", "SYNC", "DATA", "DISK FREE"]);
-    for node in &cluster.nodes {
+    let rows = cluster.nodes.iter().map(|node| {
         let report = node.report.as_ref();
         let cells = [
             Some(node.name()),
@@ -101,9 +100,9 @@ fn node_table(cluster: &Assessment) -> String {
             report.map(|it| format!("{} of {}", size(it.state_bytes), size(it.quota_bytes))),
             report.and_then(|it| it.disk_free_bytes).map(size),
         ];
-        rows.add_row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
-    }
-    table_text(&rows)
+        cells.map(or_dash)
+    });
+    Table::new(&["NODE", "ROLE", "STATE", "VERSION", "SYNC", "DATA", "DISK FREE"], rows).text()
 }
 
 fn json(facts: &Facts, findings: &[Finding], took: Duration) -> Value {

@@ -16,7 +16,7 @@ use super::command::{Ended, Job, can_start};
 use super::once::{Period, Record, Run};
 use super::signals::{self, Caught, Signals};
 use super::{processes, show_line};
-use crate::cluster::{Connection, connect, endpoints};
+use crate::cluster::{Connection, connect};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output};
 
 /// After this time in the queue, a note says that the lock is waited for.
@@ -56,10 +56,9 @@ impl From<Failure> for Skip {
 
 impl Holder<'_> {
     pub(super) async fn run(&self) -> Outcome<Exit> {
-        let endpoints = endpoints::resolve(&self.args.call.cluster)?.join(",");
         let mut signals = Signals::catch().map_err(processes::failure)?;
-        let exit = match self.take_turn(&mut signals).await {
-            Ok(held) => self.run_command(held, &endpoints, &mut signals).await?,
+        let exit = match self.acquire(&mut signals).await {
+            Ok(held) => self.run_command(held, &mut signals).await?,
             Err(skip) => self.report(skip)?,
         };
         let interrupt = Signal::INT.as_raw();
@@ -73,7 +72,7 @@ impl Holder<'_> {
     }
 
     /// Holds the lock and, with `--once-per`, has recorded the period.
-    async fn take_turn(&self, signals: &mut Signals) -> Result<HeldLock, Skip> {
+    async fn acquire(&self, signals: &mut Signals) -> Result<HeldLock, Skip> {
         let Some(period) = &self.period else { return self.hold(signals).await?.ok_or(Skip::Busy) };
         let record = signals.unless(Record::open(self.connection, self.name, period)).await??;
         // Do not wait for the end of a run that makes this one needless.
@@ -166,13 +165,9 @@ impl Holder<'_> {
         }
     }
 
-    async fn run_command(
-        &self,
-        held: HeldLock,
-        endpoints: &str,
-        signals: &mut Signals,
-    ) -> Outcome<Exit> {
+    async fn run_command(&self, held: HeldLock, signals: &mut Signals) -> Outcome<Exit> {
         let (name, period) = (self.name, self.period.as_ref().map(|period| period.key.as_str()));
+        let endpoints = &self.connection.endpoints.join(",");
         let job = Job { args: self.args, held: &held, endpoints, period };
         let mut ended = match job.run(signals).await {
             Ok(ended) => ended,

@@ -18,6 +18,7 @@ use rustix::process::{
 
 use super::signals;
 use crate::output::{Code, Failure};
+use crate::system::Stat;
 
 /// Pause before killing again: a process may have forked in the meantime.
 const KILL_EVERY: Duration = Duration::from_millis(5);
@@ -148,16 +149,12 @@ impl Descendants {
 impl Process {
     /// `None` if it has ended, or if `pid` is the id of a further thread.
     fn read(pid: i32) -> Option<Process> {
-        // The fields from the third on follow a name in brackets that may hold any bytes (proc_pid_stat(5)).
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        let behind = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-        let field = |number: usize| behind.split_ascii_whitespace().nth(number - 3);
+        let stat = Stat::read(pid)?;
         // Such a thread has no exit signal. Its id is not among the strangers, but a signal to it hits its process.
-        if field(38) == Some("-1") {
+        if stat.field(38) == Some(-1) {
             return None;
         }
-        let (parent, group) = (field(4)?.parse().ok()?, field(5)?.parse().ok()?);
-        Some(Process { pid, parent, group, start: field(22)?.parse().ok()? })
+        Some(Process { pid, parent: stat.field(4)?, group: stat.field(5)?, start: stat.field(22)? })
     }
 }
 

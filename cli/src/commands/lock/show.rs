@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::free;
 use crate::cluster::Connection;
-use crate::output::{Exit, Outcome, Output, Table, table};
+use crate::output::{Exit, Outcome, Output, Table, or_dash, with_schema};
 use crate::words::{clock_time, human, millis};
 
 pub(super) async fn list(connection: &Connection, output: Output) -> Outcome<Exit> {
@@ -19,28 +19,13 @@ pub(super) async fn list(connection: &Connection, output: Output) -> Outcome<Exi
 pub(super) async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<Exit> {
     let found = connection.call(connection.client.locks().describe(name)).await?;
     let lock = found.ok_or_else(|| free(name))?;
-    output.answer_lines(lines(&lock), || {
-        let mut json = lock_json(&lock);
-        json["schema"] = "holdfast.lock/v1".into();
-        json
-    });
+    output.answer_lines(lines(&lock), || with_schema("holdfast.lock/v1", lock_json(&lock)));
     Ok(Exit::Done)
 }
 
 /// One row for each holder and each waiter.
 fn rows(locks: &[LockUse]) -> Table {
-    let mut rows = table(&[
-        "LOCK",
-        "SLOT",
-        "FENCE",
-        "LEASE LEFT",
-        "WAITING",
-        "SHARE",
-        "SINCE",
-        "HOST",
-        "PID",
-        "LABEL",
-    ]);
+    let mut rows = Vec::new();
     for lock in locks {
         let holders = lock.holders.iter().map(|(LockHolder { grant, remaining, .. }, user)| {
             ([slot_name(lock, grant.slot), grant.token.to_string(), human(*remaining)], user)
@@ -60,10 +45,22 @@ fn rows(locks: &[LockUse]) -> Table {
                 who.map(|who| who.pid.to_string()).unwrap_or_default(),
                 who.map(|who| who.label.clone()).unwrap_or_default(),
             ];
-            rows.add_row(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }));
+            rows.push(cells.map(|cell| or_dash(Some(cell).filter(|cell| !cell.is_empty()))));
         }
     }
-    rows
+    let header = [
+        "LOCK",
+        "SLOT",
+        "FENCE",
+        "LEASE LEFT",
+        "WAITING",
+        "SHARE",
+        "SINCE",
+        "HOST",
+        "PID",
+        "LABEL",
+    ];
+    Table::new(&header, rows)
 }
 
 fn lines(lock: &LockUse) -> Vec<String> {
@@ -148,7 +145,6 @@ mod tests {
     use holdfast_proto::v1 as proto;
 
     use super::*;
-    use crate::output::table_text;
 
     // L5
     #[test]
@@ -168,7 +164,7 @@ mod tests {
             r#"{"capacity":null,"holders":[{"fence":"8","host":null,"label":null,"lease":"7","lease_remaining_ms":0,"pid":null,"since_unix_ms":null,"slot":"0","weight":null}],"lock":"a","slots":1,"waiters":[{"host":null,"label":null,"lease":"9","pid":null,"since_unix_ms":null,"weight":null}],"waiting":1}"#
         );
         assert_eq!(
-            table_text(&rows(&[lock])),
+            rows(&[lock]).text(),
             "LOCK  SLOT     FENCE  LEASE LEFT  WAITING  SHARE  SINCE  HOST  PID  LABEL\n\
              a     0        8      0.0 s       1        -      -      -     -    -\n\
              a     (waits)  -      -           1        -      -      -     -    -"

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cluster::{Connection, credential, endpoints};
 use crate::commands::trust::seed;
-use crate::output::{Code, Failure, Outcome, Output, shell, table};
+use crate::output::{Code, Failure, Outcome, Output, Table, shell};
 use crate::words::{clock_time, human};
 
 /// The longest time for which a line is valid.
@@ -53,17 +53,18 @@ pub(super) async fn invite(connection: &Connection, ttl: Duration, output: Outpu
 pub(super) async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     let mut invitations = connection.call(connection.client.trust().list()).await?.invitations;
     invitations.sort_by_key(|invitation| invitation.expires_unix_ms);
-    let (mut rows, mut json) = (table(&["ID", "STATE", "EXPIRES"]), Vec::new());
+    let (mut rows, mut json) = (Vec::new(), Vec::new());
     for invitation in invitations {
         let (id, expires) = (format!("{:016x}", invitation.id), invitation.expires_unix_ms);
         let has_expired = (UNIX_EPOCH + Duration::from_millis(expires)).elapsed().is_ok();
         let states =
             [(invitation.used, "used"), (invitation.revoked, "revoked"), (has_expired, "expired")];
         let state = states.into_iter().find_map(|(is, name)| is.then_some(name)).unwrap_or("open");
-        rows.add_row([&id, state, &clock_time(expires)]);
+        rows.push([id.clone(), state.to_owned(), clock_time(expires)]);
         json.push(json!({ "id": id, "state": state, "expires_unix_ms": expires.to_string() }));
     }
-    output.list("holdfast.members.invitations/v1", "invitations", &rows, json);
+    let table = Table::new(&["ID", "STATE", "EXPIRES"], rows);
+    output.list("holdfast.members.invitations/v1", "invitations", &table, json);
     Ok(())
 }
 

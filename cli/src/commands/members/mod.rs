@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::trust::seed;
 use crate::cluster::probe::NODE_WITHIN;
 use crate::cluster::status::{Assessment, NodeView, State, look};
-use crate::cluster::{CallArgs, Connection, Probe, credential, endpoints};
+use crate::cluster::{CallArgs, Connection, Probe, ReadArgs, credential, endpoints};
 use crate::output::shell::{self, option, word};
-use crate::output::{Code, Exit, Failure, Outcome, Output, table};
+use crate::output::{Code, Exit, Failure, Outcome, Output, Table, or_dash};
 use crate::playground::local::nodes;
 use crate::words::{NodeRef, counted, human, member_role, node_name, parse_duration};
 
@@ -32,9 +32,8 @@ pub(crate) enum MembersVerb {
     /// List the members
     #[command(visible_alias = "ls")]
     List {
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Print the command with which one more machine joins
     Invite {
@@ -80,13 +79,9 @@ pub(crate) enum MembersVerb {
 /// Carries out `holdfast members …`.
 pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
-    let endpoints = endpoints::resolve(&args.call.cluster)?;
-    let timeout = args.call.timeout();
     match &args.verb {
-        None => list(&connection, &endpoints, false, output).await?,
-        Some(MembersVerb::List { local }) => {
-            list(&connection, &endpoints, *local, output).await?;
-        }
+        None => list(&connection, false, output).await?,
+        Some(MembersVerb::List { read }) => list(&connection, read.local, output).await?,
         Some(MembersVerb::Invite { ttl }) => invite::invite(&connection, *ttl, output).await?,
         Some(MembersVerb::Admit { names, revoke }) => {
             invite::admit(&connection, names, *revoke, output).await?;
@@ -98,42 +93,35 @@ pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
             removed.print(retire(args, &removed).await?, output);
         }
         Some(MembersVerb::Replace { node }) => replace(&connection, args, *node, output).await?,
-        Some(MembersVerb::Lead { node }) => {
-            lead(&connection, &endpoints, *node, timeout, output).await?;
-        }
+        Some(MembersVerb::Lead { node }) => lead(&connection, *node, output).await?,
     }
     Ok(Exit::Done)
 }
 
-async fn list(
-    connection: &Connection,
-    endpoints: &[String],
-    local: bool,
-    output: Output,
-) -> Outcome<()> {
+async fn list(connection: &Connection, local: bool, output: Output) -> Outcome<()> {
     let cluster = connection.client.cluster();
     let members = match local {
         true => connection.call(cluster.members_local()).await?,
         false => connection.call(cluster.members()).await?,
     };
-    let seen = look(&Probe::new(endpoints)).await;
-    let mut rows = table(&["NODE", "ROLE", "VOTER", "ADDRESS", "APPLIED", "SILENT"]);
-    for member in &members.members {
+    let seen = look(&Probe::new(&connection.endpoints)).await;
+    let rows = members.members.iter().map(|member| {
         let node = seen.node(member.node_id);
         let silent = match node {
             Some(node) if node.state != State::Silent => "-".to_owned(),
             Some(NodeView { silent: Some(silent), .. }) => human(*silent),
             Some(_) | None => "yes".to_owned(),
         };
-        rows.add_row([
+        [
             node_name(member.node_id),
             role(&members, member).to_owned(),
             if member.voter { "yes" } else { "no" }.to_owned(),
             member.client_endpoint.clone(),
-            node.and_then(applied).map_or("-".to_owned(), |index| index.to_string()),
+            or_dash(node.and_then(applied)),
             silent,
-        ]);
-    }
+        ]
+    });
+    let rows = Table::new(&["NODE", "ROLE", "VOTER", "ADDRESS", "APPLIED", "SILENT"], rows);
     let json = members.members.iter().map(|m| row(&members, m, &seen)).collect();
     output.list("holdfast.members/v1", "members", &rows, json);
     Ok(())
@@ -312,13 +300,7 @@ fn no_member(members: &Members, id: u64) -> Failure {
 }
 
 /// Moves the lead, and waits until the nodes know who has it.
-async fn lead(
-    connection: &Connection,
-    endpoints: &[String],
-    node: Option<NodeRef>,
-    timeout: Duration,
-    output: Output,
-) -> Outcome<()> {
+async fn lead(connection: &Connection, node: Option<NodeRef>, output: Output) -> Outcome<()> {
     let begin = Instant::now();
     let members = connection.call(connection.client.cluster().members()).await?;
     let before = members.header.leader_id;
@@ -333,7 +315,7 @@ async fn lead(
         return Err(no_member(&members, id));
     }
     connection.call(connection.client.cluster().move_lead(to)).await?;
-    let probe = Probe::new(endpoints);
+    let probe = Probe::new(&connection.endpoints);
     loop {
         let seen = look(&probe).await;
         let now = seen.leader.map(|id| (id, seen.term));
@@ -348,7 +330,7 @@ async fn lead(
             });
             return Ok(());
         }
-        if begin.elapsed() + NODE_WITHIN > timeout {
+        if begin.elapsed() + NODE_WITHIN > connection.client.call_timeout() {
             return Err(Failure::new(Code::NotReady, "the leadership did not move in time")
                 .cause(format!("{} leads", now.map_or("nobody".into(), |(id, _)| node_name(id))))
                 .help("look at holdfast status, and try again"));

@@ -75,8 +75,7 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
     let to = named.map_or_else(|| Destination::regular(&args.to.join(name(args, &head))), Ok)?;
     let bytes = fs::metadata(&unnamed).map_err(|error| to.failed(&error))?.len();
     // On another thread: the reader of a pipe may be slow.
-    let delivering = tokio::task::spawn_blocking(move || to.deliver(&unnamed).map(|()| to));
-    let to = delivering.await.map_err(|error| Failure::bug(error.to_string()))??;
+    let to = tokio::task::spawn_blocking(move || to.deliver(&unnamed).map(|()| to)).await??;
     let (dir, path) = (args.to.as_path(), to.path());
     if let Some(connection) = connection.filter(|_| !args.local)
         && let Err(error) = connection.client.backups().note().await
@@ -152,8 +151,7 @@ async fn of_directory(
         Ok(written.and_then(|()| sink.file.sync_all()).map(|()| losses))
     };
     let read = tokio::task::spawn_blocking(move || Survivor::read(&data_dir, || Ok(copy), write));
-    let read = read.await.map_err(|error| Failure::bug(error.to_string()))?;
-    match read? {
+    match read.await?? {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Err(Failure::new(Code::StoreDamaged, "a stored object was damaged during the backup")
                 .cause(error.to_string())
@@ -177,7 +175,7 @@ async fn of_cluster(args: &BackupArgs, path: &Path, output: Output) -> Outcome<C
             }
             None => None,
         };
-        let Some(endpoint) = other else { return connection.ok(Err(error)).await };
+        let Some(endpoint) = other else { return Err(connection.explain(&error).await) };
         output.note(&format!("beginning again at {endpoint}: {error}"));
         fs::remove_file(path).map_err(|error| unwritten(path, &error))?;
         connection = Connection::to(vec![endpoint], "", args.call.timeout()).reading(args.local);
@@ -203,7 +201,7 @@ async fn download(
         let appending = tokio::task::spawn_blocking(move || {
             sink.append(&part.data, part.done_bytes, part.total_bytes).map(|()| sink)
         });
-        sink = appending.await.map_err(|error| Failure::bug(error.to_string()))?.map_err(failed)?;
+        sink = appending.await?.map_err(failed)?;
     }
 }
 

@@ -13,15 +13,15 @@ use crate::cluster::probe::leader;
 use crate::cluster::{Probe, credential, status};
 use crate::files::{Scratch, dirs};
 use crate::output::{
-    Code, Exit, Failure, Format, Outcome, Output, one_line, print_line, shell, table, table_text,
+    Code, Exit, Failure, Format, Outcome, Output, Table, one_line, print_line, shell,
 };
 use crate::words::{clock_time, node_name};
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
     /// The data directories that have survived; their nodes must be stopped
-    #[arg(required = true, value_name = "DIR")]
-    pub(crate) survivors: Vec<PathBuf>,
+    #[arg(id = "survivors", required = true, value_name = "DIR")]
+    pub(crate) dirs: Vec<PathBuf>,
     /// An empty directory for the first node of the new cluster [default: only show the plan]
     #[arg(long, value_name = "DIR")]
     pub(crate) into: Option<PathBuf>,
@@ -48,7 +48,7 @@ pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
         chosen => drop(chosen?),
     }
     let mut surveys = Vec::new();
-    for dir in &args.survivors {
+    for dir in &args.dirs {
         // One at a time: each takes the memory of a node.
         let survey = |offline: Survivor| Ok(offline.survey().clone());
         surveys.push(read(dirs::data_dir(dir)?, output, survey).await?);
@@ -191,13 +191,13 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
 
 fn plan(surveys: &[Survey], best: &Survey) -> String {
     let time = |survey: &Survey| survey.unix_ms.map_or("unknown".to_owned(), clock_time);
-    let mut rows = table(&["NODE", "TERM", "INDEX", "REVISION", "TIME", "DIRECTORY"]);
-    for survey in surveys {
+    let rows = surveys.iter().map(|survey| {
         let [term, index, revision] =
             [survey.term, survey.index, survey.revision].map(|number| number.to_string());
         let dir = survey.data_dir.display().to_string();
-        rows.add_row([node_name(survey.node_id), term, index, revision, time(survey), dir]);
-    }
+        [node_name(survey.node_id), term, index, revision, time(survey), dir]
+    });
+    let table = Table::new(&["NODE", "TERM", "INDEX", "REVISION", "TIME", "DIRECTORY"], rows);
     let cut_short = surveys.iter().filter(|survey| *survey != best).filter_map(|survey| {
         let (node, entries) = (node_name(survey.node_id), survey.losses.entries.as_ref()?);
         Some(format!("{node} has lost {entries}.\n"))
@@ -208,7 +208,7 @@ fn plan(surveys: &[Survey], best: &Survey) -> String {
         "{}\n\n{}{} has the most. Writes after revision {} (time: {}) may be missing.\n\
          After a recovery, these nodes must never start again with their old directories, because together \
          they are a majority of the old cluster: {}.\n",
-        table_text(&rows).trim_end(),
+        table.text().trim_end(),
         cut_short.collect::<String>(),
         node_name(best.node_id),
         best.revision,

@@ -6,7 +6,7 @@ use holdfast_node::backup::Head;
 use holdfast_node::recovery::{Clock, Founded, Losses};
 use serde_json::{Value, json};
 
-use crate::output::{Failure, Outcome, Output, Progress, shell};
+use crate::output::{Outcome, Output, Progress, shell};
 
 /// The flag that `restore` and `recover` share.
 #[derive(Debug, Args)]
@@ -29,8 +29,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ServeError> + Send + 'static,
 ) -> Outcome<T> {
     let _progress = Progress::start(output, doing);
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Failure::bug(error.to_string()))?.map_err(Failure::from)
+    Ok(tokio::task::spawn_blocking(work).await??)
 }
 
 pub(super) fn next_steps(founded: &Founded) -> String {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use clap::{Args, Subcommand};
 
 use super::exclusive::ExclusiveArgs;
-use crate::cluster::CallArgs;
+use crate::cluster::{CallArgs, ReadArgs};
 use crate::words::ObjectName;
 
 #[derive(Debug, Args)]
@@ -25,9 +25,8 @@ pub(crate) enum StateVerb {
         object: ObjectName,
         /// Key
         key: String,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Write a value; exit 1 if a racing write won
     #[command(visible_alias = "put")]
@@ -117,9 +116,8 @@ pub(crate) enum StateVerb {
         /// Overwrite values that differ in the database
         #[arg(long, requires = "to_buildbot_sql")]
         overwrite: bool,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Import an export, or a file of values written by hand; existing equal rows are skipped
     #[command(after_help = IMPORT_HELP)]
@@ -136,9 +134,8 @@ pub(crate) enum StateVerb {
     List {
         /// name or class/name; lists all objects if omitted
         object: Option<ObjectName>,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
 }
 

@@ -39,15 +39,9 @@ pub(super) async fn import(connection: &Connection, url: &str, output: Output) -
     python.run(output, "reading the database").await?;
     file.rewind().map_err(|error| no_room(&error))?;
     let Imported { counts, written, .. } =
-        transfer::take_in(connection, Replay::of(file), "the Buildbot database").await?;
-    output.answer(&transfer::imported_text(&counts, written), || {
-        json!({
-            "schema": "holdfast.import/v1",
-            "rows": counts.total().to_string(),
-            "written": written.to_string(),
-            "from": "buildbot-sql",
-        })
-    });
+        transfer::import_rows(connection, Replay::of(file), "the Buildbot database").await?;
+    let json = || transfer::import_json(counts.total(), written, json!("buildbot-sql"));
+    output.answer(&transfer::imported_text(&counts, written), json);
     Ok(Exit::Done)
 }
 

@@ -63,7 +63,7 @@ pub(crate) async fn create(
         Err(ExclusiveError::Callback(Unmade::Failed(failure))) => return Err(failure),
         Err(ExclusiveError::Callback(Unmade::Lost)) => None,
         Err(ExclusiveError::Call(error)) if error.reason() == Some("CREATION_LOST") => Some(error),
-        Err(ExclusiveError::Call(error)) => return connection.ok(Err(error)).await,
+        Err(ExclusiveError::Call(error)) => return Err(connection.explain(&error).await),
     };
     // Mostly because somebody else has written the value.
     if let Some(value) = connection.call(state.get(object, key)).await? {

@@ -14,13 +14,30 @@ use serde_json::{Value, json};
 use super::changesource::claim;
 use super::watch;
 use crate::cluster::Connection;
-use crate::output::{Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_text, table};
+use crate::output::{
+    Code, Exit, Failure, Outcome, Output, Table, bytes_json, bytes_text, with_schema,
+};
 use crate::words::ObjectName;
 use args::{FenceRef, StateVerb};
 use exclusive::ExclusiveArgs;
 use value::{read_value, shown};
 
 pub(crate) use args::StateArgs;
+
+/// One key of one object, which a verb reads or writes.
+struct ObjectKey<'a> {
+    connection: &'a Connection,
+    object: &'a ObjectName,
+    key: &'a str,
+    output: Output,
+}
+
+/// When `set` overwrites a value.
+enum Condition {
+    Always,
+    Revision(u64),
+    Fence(AnyFence),
+}
 
 /// Carries out `holdfast state …`.
 pub(crate) async fn run(args: &StateArgs, output: Output) -> Outcome<Exit> {
@@ -31,46 +48,45 @@ pub(crate) async fn run(args: &StateArgs, output: Output) -> Outcome<Exit> {
 }
 
 async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) -> Outcome<Exit> {
+    let key_of = |object, key| ObjectKey { connection, object, key, output };
     match verb {
-        StateVerb::Get { object, key, local } => {
-            get(&connection.reading(*local), object, key, output).await
+        StateVerb::Get { object, key, read } => {
+            let connection = &connection.reading(read.local);
+            ObjectKey { connection, object, key, output }.get().await
         }
         StateVerb::Set { object, key, value, if_revision, fence, lock, raw } => {
             let value = read_value(value, *raw)?;
-            let how = match (if_revision, fence, lock) {
-                (Some(revision), ..) => How::If(*revision),
-                (None, Some(claim), _) => How::Fenced(fenced(connection, claim).await?.into()),
-                (None, None, Some(lock)) => {
-                    How::Fenced(LockFence { lock: lock.name.clone(), token: lock.token }.into())
+            let condition = match (if_revision, fence, lock) {
+                (Some(revision), ..) => Condition::Revision(*revision),
+                (None, Some(FenceRef { name, token }), _) => {
+                    let change_source = claim::find(connection, name).await?.id;
+                    Condition::Fence(Fence { change_source, token: *token }.into())
                 }
-                (None, None, None) => How::Plainly,
+                (None, None, Some(FenceRef { name, token })) => {
+                    Condition::Fence(LockFence { lock: name.clone(), token: *token }.into())
+                }
+                (None, None, None) => Condition::Always,
             };
-            set(connection, object, key, value, how, output).await
+            key_of(object, key).set(value, condition).await
         }
         StateVerb::Create { object, key, value, exclusive, raw } => {
-            let made = match (&exclusive.exec, value) {
-                (Some(command), _) => Made::By(command, exclusive),
-                (None, value) => Made::Here(read_value(value.as_deref().unwrap_or("-"), *raw)?),
-            };
-            create(connection, object, key, made, *raw, output).await
+            key_of(object, key).create(value.as_deref(), exclusive, *raw).await
         }
-        StateVerb::Add { object, key, number } => {
-            add(connection, object, key, *number, output).await
-        }
+        StateVerb::Add { object, key, number } => key_of(object, key).add(*number).await,
         StateVerb::Append { object, key, text } => {
-            append(connection, object, key, read_value(text, true)?, output).await
+            key_of(object, key).append(read_value(text, true)?).await
         }
-        StateVerb::Del { object, key } => delete(connection, object, key, output).await,
+        StateVerb::Del { object, key } => key_of(object, key).delete().await,
         StateVerb::Watch { object, key, from_revision } => {
             // An object that is not there yet can be watched too.
             let prefix = format!("state/{object}/{key}");
             watch::watch(connection, &prefix, *from_revision, output).await
         }
-        StateVerb::Export { to_buildbot_sql: Some(url), overwrite, local, .. } => {
-            buildbot_sql::export(&connection.reading(*local), url, *overwrite, output).await
+        StateVerb::Export { to_buildbot_sql: Some(url), overwrite, read, .. } => {
+            buildbot_sql::export(&connection.reading(read.local), url, *overwrite, output).await
         }
-        StateVerb::Export { file, to_buildbot_sql: None, local, .. } => {
-            transfer::export(&connection.reading(*local), file.as_deref(), output).await
+        StateVerb::Export { file, to_buildbot_sql: None, read, .. } => {
+            transfer::export(&connection.reading(read.local), file.as_deref(), output).await
         }
         StateVerb::Import { from_buildbot_sql: Some(url), .. } => {
             buildbot_sql::import(connection, url, output).await
@@ -80,8 +96,8 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
             let file = file.as_deref().unwrap_or(Path::new("-"));
             transfer::import(connection, file, output).await
         }
-        StateVerb::List { object, local } => {
-            let connection = &connection.reading(*local);
+        StateVerb::List { object, read } => {
+            let connection = &connection.reading(read.local);
             match object {
                 Some(object) => list(connection, object, output).await,
                 None => list_objects(connection, output).await,
@@ -90,62 +106,126 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
     }
 }
 
-async fn get(
-    connection: &Connection,
-    object: &ObjectName,
-    key: &str,
-    output: Output,
-) -> Outcome<Exit> {
-    let state = connection.client.state();
-    let id = existing(connection, &state, object).await?;
-    let Some(value) = connection.call(state.get(id, key)).await? else {
-        return Err(no_key(object, key));
-    };
-    match output.format {
-        Format::Text => output.raw(&value.bytes),
-        Format::Json | Format::Jsonl => output.answer("", || {
-            let mut row = item(object, key, &value.bytes, value.mod_revision);
-            row["schema"] = json!("holdfast.state/v1");
+impl ObjectKey<'_> {
+    async fn get(&self) -> Outcome<Exit> {
+        let (state, id) = existing(self.connection, self.object).await?;
+        let value = self.connection.call(state.get(id, self.key)).await?;
+        let value = value.ok_or_else(|| self.absent())?;
+        self.output.answer_verbatim(&value.bytes, || {
+            let mut row = item(self.object, self.key, &value.bytes, value.mod_revision);
             row["revision"] = json!(value.revision.to_string());
-            row
-        }),
+            with_schema("holdfast.state/v1", row)
+        });
+        Ok(Exit::Done)
     }
-    Ok(Exit::Done)
-}
 
-/// Under which condition a value is overwritten.
-enum How {
-    Plainly,
-    If(u64),
-    Fenced(AnyFence),
-}
-
-async fn set(
-    connection: &Connection,
-    object: &ObjectName,
-    key: &str,
-    value: Vec<u8>,
-    how: How,
-    output: Output,
-) -> Outcome<Exit> {
-    let state = connection.client.state();
-    let id = connection.call(state.get_object_id(&object.name, &object.class)).await?;
-    let written = match how {
-        How::Plainly => connection.call(state.set(id, key, value)).await?,
-        How::If(revision) => connection.call(state.set_if(id, key, value, revision)).await?,
-        How::Fenced(fence) => connection.call(state.set_fenced(id, key, value, fence)).await?,
-    };
-    output.answer_verbatim(&set_text(&written), || {
-        json!({
-            "schema": "holdfast.state.set/v1",
-            "object": object.to_string(),
-            "key": key,
+    async fn set(&self, value: Vec<u8>, condition: Condition) -> Outcome<Exit> {
+        let ObjectKey { connection, key, .. } = *self;
+        let (state, id) = self.writable().await?;
+        let written = match condition {
+            Condition::Always => connection.call(state.set(id, key, value)).await?,
+            Condition::Revision(at) => connection.call(state.set_if(id, key, value, at)).await?,
+            Condition::Fence(by) => connection.call(state.set_fenced(id, key, value, by)).await?,
+        };
+        let json = json!({
             "written": written.written,
             "mod_revision": written.mod_revision.to_string(),
             "value": written.value.as_deref().map(bytes_json),
-        })
-    });
-    Ok(if written.written { Exit::Done } else { Exit::No })
+        });
+        self.answer(&set_text(&written), "holdfast.state.set/v1", json);
+        Ok(if written.written { Exit::Done } else { Exit::No })
+    }
+
+    async fn create(&self, value: Option<&str>, args: &ExclusiveArgs, raw: bool) -> Outcome<Exit> {
+        let created = if let Some(command) = &args.exec {
+            let (_, id) = self.writable().await?;
+            exclusive::create(self.connection, (id, self.key), command, args, raw).await?
+        } else {
+            let value = read_value(value.unwrap_or("-"), raw)?;
+            let (state, id) = self.writable().await?;
+            self.connection.call(state.create(id, self.key, value)).await?
+        };
+        let json = json!({
+            "created": created.created,
+            "mod_revision": created.mod_revision.to_string(),
+            "value": bytes_json(&created.value),
+        });
+        self.answer(&create_text(&created), "holdfast.state.create/v1", json);
+        Ok(if created.created { Exit::Done } else { Exit::No })
+    }
+
+    async fn add(&self, number: i64) -> Outcome<Exit> {
+        let (state, id) = self.writable().await?;
+        let sum = self.connection.call(state.add(id, self.key, number)).await?.to_string();
+        self.answer(&sum, "holdfast.state.add/v1", json!({ "sum": sum }));
+        Ok(Exit::Done)
+    }
+
+    async fn append(&self, bytes: Vec<u8>) -> Outcome<Exit> {
+        let (state, id) = self.writable().await?;
+        let length = self.connection.call(state.append(id, self.key, bytes)).await?;
+        let text = format!("appended  {length} bytes");
+        self.answer(&text, "holdfast.state.append/v1", json!({ "length": length }));
+        Ok(Exit::Done)
+    }
+
+    async fn delete(&self) -> Outcome<Exit> {
+        let (state, id) = existing(self.connection, self.object).await?;
+        if !self.connection.call(state.delete(id, self.key)).await? {
+            return Err(self.absent());
+        }
+        self.answer("deleted", "holdfast.state.del/v1", json!({ "deleted": true }));
+        Ok(Exit::Done)
+    }
+
+    /// Like [`existing`], but creates a missing object.
+    async fn writable(&self) -> Outcome<(State, i64)> {
+        let (state, ObjectName { name, class }) = (self.connection.client.state(), self.object);
+        let id = self.connection.call(state.get_object_id(name, class)).await?;
+        Ok((state, id))
+    }
+
+    /// Prints the answer to a write. Its JSON also names the object and the key.
+    fn answer(&self, text: &str, schema: &str, mut json: Value) {
+        json["object"] = json!(self.object.to_string());
+        json["key"] = json!(self.key);
+        self.output.answer_verbatim(text, || with_schema(schema, json));
+    }
+
+    fn absent(&self) -> Failure {
+        Failure::new(Code::Absent, format!("{} has no key {}", self.object, self.key))
+    }
+}
+
+async fn list(connection: &Connection, object: &ObjectName, output: Output) -> Outcome<Exit> {
+    let (state, id) = existing(connection, object).await?;
+    let items = connection.call(state.list(id)).await?;
+    let rows =
+        items.iter().map(|it| [it.name.clone(), it.mod_revision.to_string(), shown(&it.bytes)]);
+    let table = Table::new(&["KEY", "REVISION", "VALUE"], rows);
+    let json = items.iter().map(|it| item(object, &it.name, &it.bytes, it.mod_revision)).collect();
+    output.list("holdfast.state/v1", "items", &table, json);
+    Ok(Exit::Done)
+}
+
+async fn list_objects(connection: &Connection, output: Output) -> Outcome<Exit> {
+    let objects = connection.call(connection.client.state().list_objects()).await?;
+    let rows = Vec::from_iter(objects.into_iter().map(|it| {
+        [ObjectName { class: it.class_name, name: it.name }.to_string(), it.id.to_string()]
+    }));
+    let json = rows.iter().map(|[name, id]| json!({ "object": name, "id": id })).collect();
+    output.list("holdfast.objects/v1", "objects", &Table::new(&["OBJECT", "ID"], rows), json);
+    Ok(Exit::Done)
+}
+
+/// The object state of the connection, and the id of an object that must exist.
+async fn existing(connection: &Connection, object: &ObjectName) -> Outcome<(State, i64)> {
+    let state = connection.client.state();
+    let id = connection.call(state.find_object_id(&object.name, &object.class)).await?;
+    id.map(|id| (state, id)).ok_or_else(|| {
+        Failure::new(Code::Absent, format!("object {object} does not exist"))
+            .help("list them: holdfast state list")
+    })
 }
 
 fn set_text(written: &Written) -> String {
@@ -157,133 +237,12 @@ fn set_text(written: &Written) -> String {
     }
 }
 
-async fn fenced(connection: &Connection, fence: &FenceRef) -> Outcome<Fence> {
-    let source = claim::find(connection, &fence.name).await?;
-    Ok(Fence { change_source: source.id, token: fence.token })
-}
-
-/// Where a value comes from that is to be created.
-enum Made<'a> {
-    Here(Vec<u8>),
-    By(&'a str, &'a ExclusiveArgs),
-}
-
-async fn create(
-    connection: &Connection,
-    object: &ObjectName,
-    key: &str,
-    made: Made<'_>,
-    raw: bool,
-    output: Output,
-) -> Outcome<Exit> {
-    let state = connection.client.state();
-    let id = connection.call(state.get_object_id(&object.name, &object.class)).await?;
-    let created = match made {
-        Made::Here(value) => connection.call(state.create(id, key, value)).await?,
-        Made::By(command, args) => {
-            exclusive::create(connection, (id, key), command, args, raw).await?
-        }
-    };
-    output.answer_verbatim(&create_text(&created), || {
-        json!({
-            "schema": "holdfast.state.create/v1",
-            "object": object.to_string(),
-            "key": key,
-            "created": created.created,
-            "mod_revision": created.mod_revision.to_string(),
-            "value": bytes_json(&created.value),
-        })
-    });
-    Ok(if created.created { Exit::Done } else { Exit::No })
-}
-
 fn create_text(created: &Created) -> String {
     let revision = created.mod_revision;
     match created.created {
         true => format!("created  revision {revision}"),
         false => format!("exists  revision {revision}  {}", bytes_text(&created.value)),
     }
-}
-
-async fn add(
-    connection: &Connection,
-    object: &ObjectName,
-    key: &str,
-    number: i64,
-    output: Output,
-) -> Outcome<Exit> {
-    let state = connection.client.state();
-    let id = connection.call(state.get_object_id(&object.name, &object.class)).await?;
-    let sum = connection.call(state.add(id, key, number)).await?;
-    output.answer(&sum.to_string(), || {
-        json!({
-            "schema": "holdfast.state.add/v1",
-            "object": object.to_string(),
-            "key": key,
-            "sum": sum.to_string(),
-        })
-    });
-    Ok(Exit::Done)
-}
-
-async fn append(
-    connection: &Connection,
-    object: &ObjectName,
-    key: &str,
-    bytes: Vec<u8>,
-    output: Output,
-) -> Outcome<Exit> {
-    let state = connection.client.state();
-    let id = connection.call(state.get_object_id(&object.name, &object.class)).await?;
-    let length = connection.call(state.append(id, key, bytes)).await?;
-    output.answer(&format!("appended  {length} bytes"), || {
-        json!({
-            "schema": "holdfast.state.append/v1",
-            "object": object.to_string(),
-            "key": key,
-            "length": length,
-        })
-    });
-    Ok(Exit::Done)
-}
-
-async fn delete(
-    connection: &Connection,
-    object: &ObjectName,
-    key: &str,
-    output: Output,
-) -> Outcome<Exit> {
-    let state = connection.client.state();
-    let id = existing(connection, &state, object).await?;
-    if !connection.call(state.delete(id, key)).await? {
-        return Err(no_key(object, key));
-    }
-    output.answer("deleted", || {
-        json!({
-            "schema": "holdfast.state.del/v1",
-            "object": object.to_string(),
-            "key": key,
-            "deleted": true,
-        })
-    });
-    Ok(Exit::Done)
-}
-
-async fn list(connection: &Connection, object: &ObjectName, output: Output) -> Outcome<Exit> {
-    let state = connection.client.state();
-    let id = existing(connection, &state, object).await?;
-    let items = connection.call(state.list(id)).await?;
-    let mut rows = table(&["KEY", "REVISION", "VALUE"]);
-    for item in &items {
-        rows.add_row([item.name.clone(), item.mod_revision.to_string(), shown(&item.bytes)]);
-    }
-    let json = items.iter().map(|i| item_of(object, i)).collect();
-    output.list("holdfast.state/v1", "items", &rows, json);
-    Ok(Exit::Done)
-}
-
-fn item_of(object: &ObjectName, found: &holdfast_client::StateItem) -> Value {
-    item(object, &found.name, &found.bytes, found.mod_revision)
 }
 
 fn item(object: &ObjectName, key: &str, bytes: &[u8], mod_revision: u64) -> Value {
@@ -293,32 +252,6 @@ fn item(object: &ObjectName, key: &str, bytes: &[u8], mod_revision: u64) -> Valu
         "value": bytes_json(bytes),
         "mod_revision": mod_revision.to_string(),
     })
-}
-
-async fn list_objects(connection: &Connection, output: Output) -> Outcome<Exit> {
-    let objects = connection.call(connection.client.state().list_objects()).await?;
-    let mut rows = table(&["OBJECT", "ID"]);
-    let mut json = Vec::new();
-    for object in objects {
-        let name = ObjectName { class: object.class_name, name: object.name };
-        rows.add_row([name.to_string(), object.id.to_string()]);
-        json.push(json!({ "object": name.to_string(), "id": object.id.to_string() }));
-    }
-    output.list("holdfast.objects/v1", "objects", &rows, json);
-    Ok(Exit::Done)
-}
-
-/// The id of an object that must be there.
-async fn existing(connection: &Connection, state: &State, object: &ObjectName) -> Outcome<i64> {
-    let id = connection.call(state.find_object_id(&object.name, &object.class)).await?;
-    id.ok_or_else(|| {
-        Failure::new(Code::Absent, format!("object {object} does not exist"))
-            .help("list them: holdfast state list")
-    })
-}
-
-fn no_key(object: &ObjectName, key: &str) -> Failure {
-    Failure::new(Code::Absent, format!("{object} has no key {key}"))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::path::Path;
 
 use holdfast_client::{Error, Row, State};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cluster::Connection;
 use crate::files::export_file::{Counts, Head, Number, Reader, SCHEMA, Writer};
@@ -76,17 +76,12 @@ pub(crate) async fn import(connection: &Connection, from: &Path, output: Output)
     if by_hand {
         return import_values(connection, file, &name, output).await;
     }
-    let Imported { head, counts, written } = take_in(connection, file, &name).await?;
+    let Imported { head, counts, written } = import_rows(connection, file, &name).await?;
     let Head { namespace, cluster_id, revision: Number(revision), .. } = &head;
     let origin =
         format!("from namespace {namespace} of cluster {cluster_id} at revision {revision}");
     output.answer_lines([imported_text(&counts, written), origin], || {
-        json!({
-            "schema": "holdfast.import/v1",
-            "rows": counts.total().to_string(),
-            "written": written.to_string(),
-            "from": head,
-        })
+        import_json(counts.total(), written, json!(head))
     });
     Ok(Exit::Done)
 }
@@ -104,7 +99,7 @@ async fn import_values(
 
     file.rewind().map_err(|error| Failure::file("read", Path::new(name), &error))?;
     let mut lines = Lines::new(BufReader::new(&mut file));
-    let mut parts = Parts::new(connection, name);
+    let mut batches = Batches::new(connection, name);
     let mut ids: HashMap<ObjectName, i64> = HashMap::new();
     let mut values: u64 = 0;
     while let Some(value) = value_file::next(&mut lines).map_err(bad)? {
@@ -112,25 +107,19 @@ async fn import_values(
             Some(id) => *id,
             None => {
                 let ObjectName { name, class } = &value.object;
-                let id = connection.call(parts.state.get_object_id(name, class)).await?;
+                let id = connection.call(batches.state.get_object_id(name, class)).await?;
                 ids.insert(value.object, id);
                 id
             }
         };
         let (key, bytes) = (value.key, value.json.into_bytes());
-        parts.add(value.line, Row::Value { object, name: key, bytes }).await?;
+        batches.add(value.line, Row::Value { object, name: key, bytes }).await?;
         values += 1;
     }
-    let written = parts.end().await?;
+    let written = batches.end().await?;
     let there = values - written;
-    output.answer(&format!("imported  {written} values, {there} were there already"), || {
-        json!({
-            "schema": "holdfast.import/v1",
-            "rows": values.to_string(),
-            "written": written.to_string(),
-            "from": "values",
-        })
-    });
+    let text = format!("imported  {written} values, {there} were there already");
+    output.answer(&text, || import_json(values, written, json!("values")));
     Ok(Exit::Done)
 }
 
@@ -143,7 +132,7 @@ pub(super) struct Imported {
 }
 
 /// Takes in all rows of a file, called `name` for people.
-pub(super) async fn take_in(
+pub(super) async fn import_rows(
     connection: &Connection,
     mut file: Replay,
     name: &str,
@@ -155,11 +144,11 @@ pub(super) async fn take_in(
 
     file.rewind().map_err(|error| Failure::file("read", Path::new(name), &error))?;
     let mut rows = Reader::begin(BufReader::new(&mut file)).map_err(bad)?;
-    let mut parts = Parts::new(connection, name);
+    let mut batches = Batches::new(connection, name);
     while let Some((line, row)) = rows.next().map_err(bad)? {
-        parts.add(line, row).await?;
+        batches.add(line, row).await?;
     }
-    let written = parts.end().await?;
+    let written = batches.end().await?;
     Ok(Imported { head, counts, written })
 }
 
@@ -167,6 +156,11 @@ pub(super) async fn take_in(
 pub(super) fn imported_text(counts: &Counts, written: u64) -> String {
     let there = counts.total() - written;
     format!("imported  {written} rows, {there} were there already ({counts})")
+}
+
+pub(super) fn import_json(rows: u64, written: u64, from: Value) -> Value {
+    let (rows, written) = (rows.to_string(), written.to_string());
+    json!({ "schema": "holdfast.import/v1", "rows": rows, "written": written, "from": from })
 }
 
 fn damaged(name: &str, bad: &Bad) -> Failure {
@@ -181,7 +175,7 @@ fn damaged(name: &str, bad: &Bad) -> Failure {
 }
 
 /// Rows on their way into the cluster.
-struct Parts<'a> {
+struct Batches<'a> {
     connection: &'a Connection,
     state: State,
     name: &'a str,
@@ -192,11 +186,11 @@ struct Parts<'a> {
     written: u64,
 }
 
-impl<'a> Parts<'a> {
-    fn new(connection: &'a Connection, name: &'a str) -> Parts<'a> {
+impl<'a> Batches<'a> {
+    fn new(connection: &'a Connection, name: &'a str) -> Batches<'a> {
         let state = connection.client.state();
         let (rows, lines) = (Vec::new(), Vec::new());
-        Parts { connection, state, name, rows, lines, bytes: 0, written: 0 }
+        Batches { connection, state, name, rows, lines, bytes: 0, written: 0 }
     }
 
     async fn add(&mut self, line: u64, row: Row) -> Outcome<()> {
@@ -229,7 +223,7 @@ impl<'a> Parts<'a> {
             Err(Error::Refused { reason, fields, .. }) if reason == "IMPORT_CONFLICT" => {
                 Err(self.conflict(&fields, &lines))
             }
-            Err(error) => self.connection.ok(Err(error)).await.map_err(|f| self.place(f, &lines)),
+            Err(error) => Err(self.place(self.connection.explain(&error).await, &lines)),
         }
     }
 

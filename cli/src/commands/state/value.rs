@@ -48,11 +48,11 @@ pub(super) fn too_large(name: &str) -> Failure {
         .field("reason", "VALUE_TOO_LARGE")
 }
 
-/// Refuses what is not JSON; `way_out` says how to store it all the same.
-pub(crate) fn check_json(bytes: &[u8], way_out: &str) -> Outcome<()> {
+/// Refuses a value that is not JSON. `alternative` tells the user how to store it anyway.
+pub(crate) fn check_json(bytes: &[u8], alternative: &str) -> Outcome<()> {
     let refused = |cause: String, help: String| {
         let what = format!("the value is not JSON: {}", shown(bytes));
-        Err(Failure::new(Code::NotJson, what).cause(cause).help(format!("{help}; {way_out}")))
+        Err(Failure::new(Code::NotJson, what).cause(cause).help(format!("{help}; {alternative}")))
     };
     // JSON is UTF-8 (RFC 8259, section 8.1), and this parser looks at it only where it has to.
     let text = match holdfast_proto::text::decode(bytes) {

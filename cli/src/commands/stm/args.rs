@@ -4,7 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use holdfast_client::stm::Key;
 
 use super::key::parse_key;
-use crate::cluster::CallArgs;
+use crate::cluster::{CallArgs, ReadArgs};
 
 #[derive(Debug, Args)]
 pub(crate) struct StmArgs {
@@ -21,9 +21,8 @@ pub(crate) enum StmVerb {
         /// Plain text or a Python literal: balance, 7, '7', ('account', 7)
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         key: Key,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Write a variable; exit 1 if --if-version does not match
     #[command(visible_alias = "set")]
@@ -57,9 +56,8 @@ pub(crate) enum StmVerb {
         /// Only texts with this prefix, or tuples that begin with these parts: ('account',)
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         prefix: Option<Key>,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Compare and write several variables in one transaction; exit 1 if a comparison fails
     #[command(after_help = TXN_HELP)]
@@ -73,9 +71,8 @@ pub(crate) enum StmVerb {
         /// Only texts with this prefix, or tuples that begin with these parts
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         prefix: Option<Key>,
-        /// Read from one node, which works without a quorum but may be out of date
-        #[arg(long)]
-        local: bool,
+        #[command(flatten)]
+        read: ReadArgs,
     },
     /// Print the changes of variables until interrupted
     Watch {

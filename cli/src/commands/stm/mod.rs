@@ -20,8 +20,8 @@ use super::watch;
 use crate::cluster::Connection;
 use crate::files::Input;
 use crate::output::{
-    Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_text, print_json, print_line,
-    table,
+    Code, Exit, Failure, Format, Outcome, Output, Table, bytes_json, bytes_text, print_json,
+    print_line, with_schema,
 };
 use args::{CodecName, StmVerb};
 use key::bad_key;
@@ -35,37 +35,30 @@ const SCRIPT_BYTES_MAX: u64 = 32 << 20;
 /// Carries out `holdfast stm …`.
 pub(crate) async fn run(args: &StmArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
-    // A person waits for as long as the call may take before hearing that the cluster is busy.
-    let store = connection.client.stm().with_budget(args.call.timeout());
-    let done = carry_out(&connection, &store, &args.verb, output).await;
+    let done = carry_out(&connection, &args.verb, output).await;
     connection.close().await;
     done
 }
 
-async fn carry_out(
-    connection: &Connection,
-    store: &Store,
-    verb: &StmVerb,
-    output: Output,
-) -> Outcome<Exit> {
+async fn carry_out(connection: &Connection, verb: &StmVerb, output: Output) -> Outcome<Exit> {
     match verb {
-        StmVerb::Get { key, local } => get(&connection.reading(*local), key, output).await,
+        StmVerb::Get { key, read } => get(&connection.reading(read.local), key, output).await,
         StmVerb::Put { key, value, if_version, codec } => {
             let content = content(&read_value(value, true)?, *codec)?;
             let plan = expecting(key, *if_version).put(key.clone(), content);
-            put(connection, store, key, plan, output).await
+            put(connection, key, plan, output).await
         }
-        StmVerb::Del { key, if_version: None } => delete(connection, store, key, output).await,
+        StmVerb::Del { key, if_version: None } => delete(connection, key, output).await,
         StmVerb::Del { key, if_version } => {
             let plan = expecting(key, *if_version).delete(key.clone());
-            put(connection, store, key, plan, output).await
+            put(connection, key, plan, output).await
         }
-        StmVerb::List { prefix, local } => {
-            list(&connection.reading(*local), prefix.as_ref(), output).await
+        StmVerb::List { prefix, read } => {
+            list(&connection.reading(read.local), prefix.as_ref(), output).await
         }
-        StmVerb::Txn { steps } => transact(connection, store, steps, output).await,
-        StmVerb::Dump { prefix, local } => {
-            dump(&connection.reading(*local), prefix.as_ref(), output).await
+        StmVerb::Txn { steps } => transact(connection, steps, output).await,
+        StmVerb::Dump { prefix, read } => {
+            dump(&connection.reading(read.local), prefix.as_ref(), output).await
         }
         StmVerb::Watch { prefix, from_revision } => {
             let key_prefix = prefix_of(prefix.as_ref())?.as_bytes().to_vec();
@@ -82,15 +75,9 @@ async fn get(connection: &Connection, key: &Key, output: Output) -> Outcome<Exit
     let Some(variable) = found.filter(|variable| variable.version > 0) else {
         return Err(absent(key));
     };
-    match output.format {
-        Format::Text => output.raw(variable.content.as_ref().map_or(&[][..], Content::bytes)),
-        Format::Json | Format::Jsonl => output.answer("", || {
-            let mut row = row(&variable);
-            row["schema"] = json!("holdfast.stm/v1");
-            row["revision"] = json!(snapshot.revision.to_string());
-            row
-        }),
-    }
+    output.answer_verbatim(variable.content.as_ref().map_or(&[][..], Content::bytes), || {
+        row_at(&variable, snapshot.revision)
+    });
     Ok(Exit::Done)
 }
 
@@ -107,14 +94,8 @@ fn expecting(key: &Key, version: Option<u64>) -> Plan {
 }
 
 /// Writes or deletes one variable.
-async fn put(
-    connection: &Connection,
-    store: &Store,
-    key: &Key,
-    plan: Plan,
-    output: Output,
-) -> Outcome<Exit> {
-    let committed = commit(connection, store, plan).await?;
+async fn put(connection: &Connection, key: &Key, plan: Plan, output: Output) -> Outcome<Exit> {
+    let committed = commit(connection, plan).await?;
     output.answer(&put_text(&committed), || {
         let mut answer = match &committed {
             Ok(revision) => json!({ "written": true, "mod_revision": revision.to_string() }),
@@ -145,13 +126,14 @@ fn put_text(committed: &Result<u64, Conflict>) -> String {
     }
 }
 
+/// A store that retries a commit on a busy cluster for as long as a call may take.
+fn writer(connection: &Connection) -> Store {
+    connection.client.stm().with_budget(connection.client.call_timeout())
+}
+
 /// The revision of a commit, or why it was not carried out.
-async fn commit(
-    connection: &Connection,
-    store: &Store,
-    plan: Plan,
-) -> Outcome<Result<u64, Conflict>> {
-    let mut commit = store.prepare(plan);
+async fn commit(connection: &Connection, plan: Plan) -> Outcome<Result<u64, Conflict>> {
+    let mut commit = writer(connection).prepare(plan);
     let committed = async {
         match commit.commit().await {
             Ok(revision) => Ok(Ok(revision)),
@@ -166,13 +148,8 @@ async fn commit(
     connection.call(committed).await
 }
 
-async fn delete(
-    connection: &Connection,
-    store: &Store,
-    key: &Key,
-    output: Output,
-) -> Outcome<Exit> {
-    let was_there = match store.delete(key).await {
+async fn delete(connection: &Connection, key: &Key, output: Output) -> Outcome<Exit> {
+    let was_there = match writer(connection).delete(key).await {
         Ok(was_there) => was_there,
         Err(error) => return Err(transact_failure(connection, error).await),
     };
@@ -203,33 +180,26 @@ async fn transact_failure(connection: &Connection, error: TransactError<Interrup
                 .help("nothing was written; try again in a moment");
         }
     };
-    match connection.ok::<()>(Err(error)).await {
-        Err(failure) => failure,
-        Ok(()) => Failure::bug("an error was none"),
-    }
+    connection.explain(&error).await
 }
 
 async fn list(connection: &Connection, prefix: Option<&Key>, output: Output) -> Outcome<Exit> {
     let store = connection.client.stm();
     let variables = connection.call(store.versions(&prefix_of(prefix)?)).await?.variables;
-    let mut rows = table(&["KEY", "VERSION", "REVISION"]);
-    let mut json = Vec::new();
+    let (mut rows, mut json) = (Vec::new(), Vec::new());
     for Variable { key, version, mod_revision, .. } in variables {
-        rows.add_row([key.to_string(), version.to_string(), mod_revision.to_string()]);
-        json.push(json!({
-            "key": key.to_string(),
-            "version": version.to_string(),
-            "mod_revision": mod_revision.to_string(),
-        }));
+        let (key, version, at) = (key.to_string(), version.to_string(), mod_revision.to_string());
+        json.push(json!({ "key": key, "version": version, "mod_revision": at }));
+        rows.push([key, version, at]);
     }
-    output.list("holdfast.stm.list/v1", "variables", &rows, json);
+    let table = Table::new(&["KEY", "VERSION", "REVISION"], rows);
+    output.list("holdfast.stm.list/v1", "variables", &table, json);
     Ok(Exit::Done)
 }
 
 async fn dump(connection: &Connection, prefix: Option<&Key>, output: Output) -> Outcome<Exit> {
     let store = connection.client.stm();
     let snapshot = connection.call(store.snapshot(&prefix_of(prefix)?)).await?;
-    let rows: Vec<Value> = snapshot.variables.iter().map(row).collect();
     match output.format {
         Format::Text => {
             for variable in &snapshot.variables {
@@ -240,30 +210,22 @@ async fn dump(connection: &Connection, prefix: Option<&Key>, output: Output) -> 
         }
         Format::Json => output.answer("", || {
             let revision = snapshot.revision.to_string();
+            let rows: Value = snapshot.variables.iter().map(row).collect();
             json!({ "schema": "holdfast.stm.dump/v1", "revision": revision, "variables": rows })
         }),
         Format::Jsonl => {
-            for mut row in rows {
-                row["schema"] = json!("holdfast.stm/v1");
-                row["revision"] = json!(snapshot.revision.to_string());
-                print_json(&row);
-            }
+            snapshot.variables.iter().for_each(|it| print_json(&row_at(it, snapshot.revision)));
         }
     }
     Ok(Exit::Done)
 }
 
-async fn transact(
-    connection: &Connection,
-    store: &Store,
-    steps: &[String],
-    output: Output,
-) -> Outcome<Exit> {
+async fn transact(connection: &Connection, steps: &[String], output: Output) -> Outcome<Exit> {
     let plan = match steps.is_empty() || steps == ["-"] {
         true => plan(Input::stdin()?.text(SCRIPT_BYTES_MAX)?.lines())?,
         false => plan(steps.iter().map(String::as_str))?,
     };
-    let committed = commit(connection, store, plan).await?;
+    let committed = commit(connection, plan).await?;
     output.answer_lines(txn_text(&committed).lines(), || txn_json(&committed));
     Ok(if committed.is_ok() { Exit::Done } else { Exit::No })
 }
@@ -327,6 +289,13 @@ fn content_text(content: &Content) -> String {
         },
         Codec::Pickle => format!("<pickle of {} bytes>", content.bytes().len()),
     }
+}
+
+/// A variable as an answer, with the revision at which it was read.
+fn row_at(variable: &Variable, revision: u64) -> Value {
+    let mut row = row(variable);
+    row["revision"] = json!(revision.to_string());
+    with_schema("holdfast.stm/v1", row)
 }
 
 fn row(variable: &Variable) -> Value {

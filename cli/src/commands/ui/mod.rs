@@ -29,6 +29,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::cluster::{ClusterArgs, endpoints};
 use crate::output::{Code, Exit, Failure, Outcome, Output};
+use crate::system::environment;
 use access::Access;
 use nodes::Nodes;
 
@@ -80,11 +81,11 @@ pub(crate) async fn run(args: &UiArgs, output: Output) -> Outcome<Exit> {
         output,
     });
     proxy.print_link("The status page is at this link, which works once. Ctrl-C stops serving it.");
-    let browsers = if args.no_open { Vec::new() } else { browser::commands(variable) };
+    let browsers = if args.no_open { Vec::new() } else { browser::commands(environment::text) };
     if !browsers.is_empty() {
         let link = proxy.url(&proxy.access().browser_link(Instant::now()));
         tokio::spawn(browser::open(browsers, link, output));
-    } else if variable("SSH_CONNECTION").is_some() {
+    } else if environment::text("SSH_CONNECTION").is_some() {
         output.note(&format!(
             "On your own machine, first run: ssh -N -L {port}:127.0.0.1:{port} THIS-HOST"
         ));
@@ -195,10 +196,6 @@ impl Proxy {
     fn access(&self) -> MutexGuard<'_, Access> {
         self.access.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// A value of a query.

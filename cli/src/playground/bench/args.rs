@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use crate::cluster::ClusterArgs;
 use crate::words::parse_duration;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct BenchArgs {
     /// What to measure
     #[arg(value_enum, default_value = "mixed")]

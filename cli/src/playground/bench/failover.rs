@@ -6,22 +6,20 @@
 
 use std::time::{Duration, Instant};
 
-use super::Stop;
 use super::args::BenchArgs;
 use super::figures::Run;
 use super::load::Measured;
+use super::stop::Stop;
 use super::target::Target;
 use super::workload::{self, Caller};
 use crate::cluster::Probe;
 use crate::cluster::local::Places;
-use crate::cluster::status::{Verdict, look};
-use crate::output::{Code, Failure, Format, Outcome, Output};
+use crate::output::{Failure, Format, Outcome, Output};
 use crate::playground::local::nodes::{kill_quietly, leader_node, start_one};
+use crate::playground::local::ready::{not_back, until_healthy};
 
 /// How long the cluster may take to be whole again.
 const WHOLE_WITHIN: Duration = Duration::from_secs(30);
-/// How often it is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// So many rounds, or as many as there were until it was stopped.
 pub(super) async fn run(args: &BenchArgs, target: &Target, stop: &Stop) -> Outcome<Run> {
@@ -51,22 +49,7 @@ async fn round(places: &Places, target: &Target, caller: &mut Caller) -> Outcome
     caller.call().await.map_err(|failed| failed.failure())?;
     let outage = killed.elapsed();
     start_one(places, leader.id, Output { format: Format::Json }).await?;
-    whole(&target.endpoints).await?;
+    let probe = Probe::new(&target.endpoints);
+    until_healthy(&probe, WHOLE_WITHIN, |_| true).await.map_err(|last| not_back(&last))?;
     Ok(outage)
-}
-
-async fn whole(endpoints: &[String]) -> Outcome<()> {
-    let begin = Instant::now();
-    let probe = Probe::new(endpoints);
-    loop {
-        let assessment = look(&probe).await;
-        if assessment.verdict == Verdict::Healthy {
-            return Ok(());
-        }
-        if begin.elapsed() > WHOLE_WITHIN {
-            return Err(Failure::new(Code::NotReady, "not all nodes came back")
-                .cause(assessment.troubles()));
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
 }

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::args::{BenchArgs, Workload};
 use super::load::Measured;
 use crate::files::Destination;
-use crate::output::{Outcome, Table, table, table_text};
-use crate::words::{human, millis};
+use crate::output::{Outcome, Table, or_dash};
+use crate::words::{counted, human, millis};
 
 /// The percentiles that are told, with the longest; and what they are called.
 const QUANTILES: [(&str, f64); 5] =
@@ -25,13 +25,8 @@ const CSV_HEADER: &str = "workload,nodes,value_bytes,rate,clients,seconds,ops,er
 /// All figures of one command.
 #[derive(Debug)]
 pub(super) struct Report {
-    workload: Workload,
+    args: BenchArgs,
     nodes: usize,
-    value_bytes: u32,
-    rate: Option<u32>,
-    connections: Option<u32>,
-    duration: Duration,
-    warm_up: Duration,
     /// Whether it was ended early.
     pub(super) interrupted: bool,
     pub(super) runs: Vec<Run>,
@@ -103,31 +98,18 @@ impl Run {
 
 impl Report {
     pub(super) fn new(args: &BenchArgs, nodes: usize) -> Report {
-        Report {
-            workload: args.workload,
-            nodes,
-            value_bytes: args.value_bytes,
-            rate: args.rate,
-            connections: args.connections,
-            duration: args.duration,
-            warm_up: args.warm_up,
-            interrupted: false,
-            runs: Vec::new(),
-        }
+        Report { args: args.clone(), nodes, interrupted: false, runs: Vec::new() }
     }
 
     /// A sentence that says what was measured, and a table.
     pub(super) fn text(&self) -> String {
-        let nodes = match self.nodes {
-            1 => "1 node".to_owned(),
-            nodes => format!("{nodes} nodes"),
-        };
-        let shared = match self.connections {
+        let nodes = counted(self.nodes, "node");
+        let shared = match self.args.connections {
             None => String::new(),
             Some(1) => ", 1 connection".to_owned(),
             Some(connections) => format!(", up to {connections} connections"),
         };
-        let head = match (self.workload, self.rate) {
+        let head = match (self.args.workload, self.args.rate) {
             (Workload::Failover, _) => {
                 format!(
                     "failover on {nodes}: from kill -9 of the leader to the next acknowledged write"
@@ -136,15 +118,15 @@ impl Report {
             (workload, rate) => format!(
                 "{} on {nodes}, values of {} bytes, {}{shared}, {} each",
                 workload.name(),
-                self.value_bytes,
+                self.args.value_bytes,
                 match rate {
                     None => "closed loop".to_owned(),
                     Some(rate) => format!("open loop at {rate} calls/s"),
                 },
-                human(self.duration),
+                human(self.args.duration),
             ),
         };
-        let mut lines = vec![head, String::new(), table_text(&self.table())];
+        let mut lines = vec![head, String::new(), self.table().text()];
         if self.interrupted {
             lines.push("\nInterrupted: these are the figures so far.".to_owned());
         }
@@ -164,47 +146,37 @@ impl Report {
     }
 
     fn table(&self) -> Table {
-        if self.workload == Workload::Failover {
-            let mut table = table(&["KILLS", "P50 MS", "P90 MS", "P99 MS", "P99.9 MS", "MAX MS"]);
-            for run in &self.runs {
-                let ms = run.latency_us.map(|us| format!("{}", us / 1_000));
-                table.add_row(std::iter::once(run.ops.to_string()).chain(ms));
-            }
-            return table;
+        const LATENCIES: [&str; 5] = ["P50 MS", "P90 MS", "P99 MS", "P99.9 MS", "MAX MS"];
+        if self.args.workload == Workload::Failover {
+            let rows = self.runs.iter().map(|run| {
+                let ms = run.latency_us.map(|us| (us / 1_000).to_string());
+                std::iter::once(run.ops.to_string()).chain(ms)
+            });
+            return Table::new(&[&["KILLS"][..], &LATENCIES].concat(), rows);
         }
-        let mut table = table(&[
-            "CLIENTS",
-            "OPS/S",
-            "P50 MS",
-            "P90 MS",
-            "P99 MS",
-            "P99.9 MS",
-            "MAX MS",
-            "NODES µS/OP",
-            "CLIENT µS/OP",
-        ]);
-        let cost = |us: Option<f64>| us.map_or_else(|| "-".to_owned(), |us| format!("{us:.0}"));
-        for run in &self.runs {
+        let cost = |us: Option<f64>| or_dash(us.map(|us| format!("{us:.0}")));
+        let rows = self.runs.iter().map(|run| {
             let mut row = vec![run.clients.to_string(), format!("{:.0}", run.ops_per_s())];
             row.extend(run.latency_us.map(|us| format!("{:.2}", count(us) / 1e3)));
             row.extend([cost(run.node_cpu_us_per_op), cost(run.client_cpu_us_per_op)]);
-            table.add_row(row);
-        }
-        table
+            row
+        });
+        let header = [&["CLIENTS", "OPS/S"][..], &LATENCIES, &["NODES µS/OP", "CLIENT µS/OP"]];
+        Table::new(&header.concat(), rows)
     }
 
     /// For scripts.
     pub(super) fn json(&self) -> Value {
         json!({
             "schema": "holdfast.bench/v1",
-            "workload": self.workload.name(),
+            "workload": self.args.workload.name(),
             "nodes": self.nodes,
-            "value_bytes": self.value_bytes,
-            "loop": if self.rate.is_some() { "open" } else { "closed" },
-            "rate": self.rate,
-            "connections": self.connections,
-            "duration_ms": millis(self.duration),
-            "warm_up_ms": millis(self.warm_up),
+            "value_bytes": self.args.value_bytes,
+            "loop": if self.args.rate.is_some() { "open" } else { "closed" },
+            "rate": self.args.rate,
+            "connections": self.args.connections,
+            "duration_ms": millis(self.args.duration),
+            "warm_up_ms": millis(self.args.warm_up),
             "interrupted": self.interrupted,
             "runs": self.runs.iter().map(Run::json).collect::<Vec<_>>(),
         })
@@ -219,10 +191,10 @@ impl Report {
     fn csv(&self, run: &Run) -> String {
         let cost = |us: Option<f64>| us.map_or_else(String::new, |us| format!("{us:.1}"));
         let mut columns = vec![
-            self.workload.name().to_owned(),
+            self.args.workload.name().to_owned(),
             self.nodes.to_string(),
-            self.value_bytes.to_string(),
-            self.rate.map_or_else(String::new, |rate| rate.to_string()),
+            self.args.value_bytes.to_string(),
+            self.args.rate.map_or_else(String::new, |rate| rate.to_string()),
             run.clients.to_string(),
             format!("{:.3}", run.elapsed.as_secs_f64()),
             run.ops.to_string(),
@@ -254,6 +226,9 @@ fn rounded(figure: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     //! What people, scripts and spreadsheets read, to the letter.
+
+    use clap::{Args as _, Command, FromArgMatches as _};
+
     use super::*;
 
     fn report() -> Report {
@@ -264,17 +239,10 @@ mod tests {
         measured.elapsed = Duration::from_secs(2);
         measured.nodes_cpu = Some(Duration::from_millis(1_500));
         measured.errors.insert("no-quorum", 3);
-        Report {
-            workload: Workload::State,
-            nodes: 3,
-            value_bytes: 200,
-            rate: None,
-            connections: None,
-            duration: Duration::from_secs(2),
-            warm_up: Duration::from_secs(1),
-            interrupted: false,
-            runs: vec![Run::of(16, &measured)],
-        }
+        let flags = BenchArgs::augment_args(Command::new("bench"));
+        let matches = flags.get_matches_from(["bench", "state", "--duration", "2s"]);
+        let args = BenchArgs::from_arg_matches(&matches).unwrap();
+        Report { runs: vec![Run::of(16, &measured)], ..Report::new(&args, 3) }
     }
 
     #[test]
@@ -291,7 +259,7 @@ mod tests {
         );
         report.interrupted = true;
         assert!(report.text().contains("Interrupted: these are the figures so far."));
-        report.connections = Some(4);
+        report.args.connections = Some(4);
         assert!(report.text().contains("closed loop, up to 4 connections, 2.0 s each\n"));
     }
 

@@ -15,8 +15,9 @@ use hdrhistogram::Histogram;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::cpu;
+use super::stop::Stop;
 use super::workload::{Caller, Failed};
-use super::{Stop, cpu};
 use crate::output::{Failure, Outcome};
 
 /// Longest latency that is told apart; a call ends before that.
@@ -83,7 +84,7 @@ impl Measured {
 
 /// What all clients share. A std lock, held for the length of one entry.
 #[derive(Debug)]
-struct Board {
+struct Tally {
     begin: Instant,
     end: Instant,
     /// Open loop: when what is open counts as unfinished.
@@ -93,7 +94,7 @@ struct Board {
     noted: Mutex<(Measured, Option<Failure>)>,
 }
 
-impl Board {
+impl Tally {
     fn lock(&self) -> MutexGuard<'_, (Measured, Option<Failure>)> {
         self.noted.lock().expect("no code panics while it holds this lock")
     }
@@ -128,22 +129,22 @@ pub(super) async fn drive(
     let end = begin + step.duration;
     let give_up = if step.rate.is_some() { end + step.duration } else { end };
     let noted = Mutex::new((Measured::new(), None));
-    let board = Arc::new(Board { begin, end, give_up, over: AtomicBool::new(false), noted });
+    let tally = Arc::new(Tally { begin, end, give_up, over: AtomicBool::new(false), noted });
     let mut running = JoinSet::new();
     match step.rate {
         None => {
             for caller in callers {
-                running.spawn(closed(caller, Arc::clone(&board)));
+                running.spawn(closed(caller, Arc::clone(&tally)));
             }
         }
         Some(rate) => {
             let (queues, dues): (Vec<_>, Vec<_>) =
                 callers.iter().map(|_| mpsc::unbounded_channel()).unzip();
             for (caller, due) in callers.into_iter().zip(dues) {
-                running.spawn(open(caller, due, Arc::clone(&board)));
+                running.spawn(open(caller, due, Arc::clone(&tally)));
             }
             let schedule = Schedule { first: begin - step.warm_up, rate };
-            let paced = Arc::clone(&board);
+            let paced = Arc::clone(&tally);
             thread::spawn(move || schedule.keep(&queues, &paced));
         }
     }
@@ -159,12 +160,12 @@ pub(super) async fn drive(
         () = collect(&mut running, &mut finished) => {}
         () = wait_until(give_up, stop) => {}
     }
-    board.over.store(true, Ordering::Relaxed);
+    tally.over.store(true, Ordering::Relaxed);
     let elapsed = measuring.elapsed();
     let (nodes_after, own_after) = (used(&step.processes), own());
     // Whoever is still calling ends with that call.
     collect(&mut running, &mut finished).await;
-    let (mut measured, failure) = board.lock().clone();
+    let (mut measured, failure) = tally.lock().clone();
     measured.elapsed = elapsed;
     let between = |before: Option<Duration>, after: Option<Duration>| after?.checked_sub(before?);
     measured.nodes_cpu = between(nodes_before, nodes_after);
@@ -178,7 +179,7 @@ pub(super) async fn drive(
 async fn wait_until(instant: Instant, stop: &Stop) {
     tokio::select! {
         () = tokio::time::sleep_until(instant.into()) => {}
-        () = stop.clone().requested() => {}
+        () = stop.requested() => {}
     }
 }
 
@@ -190,13 +191,13 @@ async fn collect(running: &mut JoinSet<Caller>, finished: &mut Vec<Caller>) {
 }
 
 /// Calls again as soon as it is answered.
-async fn closed(mut caller: Caller, board: Arc<Board>) -> Caller {
-    while !board.is_over() {
+async fn closed(mut caller: Caller, tally: Arc<Tally>) -> Caller {
+    while !tally.is_over() {
         let called = Instant::now();
         let result = caller.call().await;
         let answered = Instant::now();
-        if answered >= board.begin && answered < board.end && !board.is_over() {
-            board.note(answered - called, result);
+        if answered >= tally.begin && answered < tally.end && !tally.is_over() {
+            tally.note(answered - called, result);
         }
     }
     caller
@@ -206,13 +207,13 @@ async fn closed(mut caller: Caller, board: Arc<Board>) -> Caller {
 async fn open(
     mut caller: Caller,
     mut dues: mpsc::UnboundedReceiver<Instant>,
-    board: Arc<Board>,
+    tally: Arc<Tally>,
 ) -> Caller {
     while let Some(due) = dues.recv().await {
-        let is_counted = due >= board.begin;
-        if board.is_over() || Instant::now() >= board.give_up {
+        let is_counted = due >= tally.begin;
+        if tally.is_over() || Instant::now() >= tally.give_up {
             if is_counted {
-                let mut noted = board.lock();
+                let mut noted = tally.lock();
                 noted.0.unfinished += 1;
                 noted.0.waited(due.elapsed());
             }
@@ -220,7 +221,7 @@ async fn open(
         }
         let result = caller.call().await;
         if is_counted {
-            board.note(due.elapsed(), result);
+            tally.note(due.elapsed(), result);
         }
     }
     caller
@@ -242,13 +243,13 @@ impl Schedule {
 
     /// Tells the clients when their calls are due, until the window is over. On a thread of its own,
     /// because the timers of an async runtime are as coarse as a fast call is long.
-    fn keep(&self, queues: &[mpsc::UnboundedSender<Instant>], board: &Board) {
+    fn keep(&self, queues: &[mpsc::UnboundedSender<Instant>], tally: &Tally) {
         let mut next = queues.iter().cycle();
         for number in 0.. {
             let due = self.due(number);
             loop {
                 let wait = due.saturating_duration_since(Instant::now());
-                if due >= board.end || board.is_over() {
+                if due >= tally.end || tally.is_over() {
                     return;
                 }
                 if wait.is_zero() {
@@ -278,19 +279,19 @@ mod tests {
         assert_eq!(at(3_000_000), Duration::from_secs(1_000_000));
     }
 
-    fn board(window: Duration) -> Board {
+    fn tally(window: Duration) -> Tally {
         let begin = Instant::now();
         let end = begin + window;
         let noted = Mutex::new((Measured::new(), None));
-        Board { begin, end, give_up: end, over: AtomicBool::new(false), noted }
+        Tally { begin, end, give_up: end, over: AtomicBool::new(false), noted }
     }
 
     #[test]
     fn a_schedule_is_kept_whatever_its_clients_do() {
-        let board = board(Duration::from_millis(100));
-        let schedule = Schedule { first: board.begin, rate: 1_000 };
+        let tally = tally(Duration::from_millis(100));
+        let schedule = Schedule { first: tally.begin, rate: 1_000 };
         let (sender, mut receiver) = mpsc::unbounded_channel();
-        schedule.keep(&[sender], &board);
+        schedule.keep(&[sender], &tally);
         let mut dues = Vec::new();
         while let Ok(due) = receiver.try_recv() {
             dues.push(due);
@@ -302,19 +303,19 @@ mod tests {
 
     #[test]
     fn a_schedule_ends_when_the_run_is_over() {
-        let board = board(Duration::from_secs(60));
-        board.over.store(true, Ordering::Relaxed);
+        let tally = tally(Duration::from_secs(60));
+        tally.over.store(true, Ordering::Relaxed);
         let (sender, mut receiver) = mpsc::unbounded_channel();
-        Schedule { first: board.begin, rate: 1 }.keep(&[sender], &board);
+        Schedule { first: tally.begin, rate: 1 }.keep(&[sender], &tally);
         assert!(receiver.try_recv().is_err());
     }
 
     #[test]
     fn failed_calls_are_no_operations() {
-        let board = board(Duration::from_secs(1));
-        board.note(Duration::from_millis(3), Ok(()));
-        board.note(Duration::from_secs(9), Err(Failed::Wrong("odd")));
-        let noted = board.lock();
+        let tally = tally(Duration::from_secs(1));
+        tally.note(Duration::from_millis(3), Ok(()));
+        tally.note(Duration::from_secs(9), Err(Failed::Wrong("odd")));
+        let noted = tally.lock();
         assert_eq!((noted.0.ops, noted.0.errors["bug"]), (1, 1));
         assert_eq!(noted.0.latency_us.len(), 1);
         assert_eq!(noted.0.latency_us.value_at_quantile(1.0) / 10, 300);

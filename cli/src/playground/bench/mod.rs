@@ -21,18 +21,18 @@ mod cpu;
 mod failover;
 mod figures;
 mod load;
+mod stop;
 mod target;
 mod workload;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::watch;
-
 use super::local::down::tear_down;
 use crate::files::Destination;
-use crate::output::{Exit, Failure, Outcome, Output, Progress};
+use crate::output::{Exit, Outcome, Output, Progress};
+use crate::system::program;
 use args::Workload;
 use figures::{Report, Run};
 use load::Step;
+use stop::Stop;
 use target::{Scratch, Target};
 
 pub(crate) use args::BenchArgs;
@@ -42,12 +42,13 @@ pub(crate) async fn run(args: &BenchArgs, output: Output) -> Outcome<Exit> {
     if cfg!(debug_assertions) {
         output.note("This build is not optimised. For real figures: cargo build --profile dist");
     }
-    cpu::raise_descriptor_limit();
+    // Each client has a connection to each node. Clients beyond the limit fail, and report that.
+    program::raise_descriptor_limit();
     let stop = Stop::listen()?;
     let scratch = args.local.then(Scratch::make).transpose()?;
     let opened = tokio::select! {
         target = Target::open(args, scratch.as_ref(), output) => target.map(Some),
-        _ = stop.clone().requested() => Ok(None),
+        _ = stop.requested() => Ok(None),
     };
     let done = match opened {
         Ok(Some(target)) => measure_all(args, &target, &stop, output).await,
@@ -107,7 +108,7 @@ async fn measure(
 ) -> Outcome<Option<Run>> {
     let made = tokio::select! {
         callers = workload::callers(args, target, clients) => callers?,
-        _ = stop.clone().requested() => return Ok(None),
+        _ = stop.requested() => return Ok(None),
     };
     let step = Step {
         warm_up: args.warm_up,
@@ -118,50 +119,4 @@ async fn measure(
     let (measured, callers) = load::drive(made, &step, stop).await?;
     workload::clean_up(callers, target.is_scratch).await;
     Ok(Some(Run::of(clients, &measured)))
-}
-
-/// Whether somebody wants the run to end early.
-#[derive(Debug, Clone)]
-pub(crate) struct Stop {
-    asked: watch::Receiver<Option<Exit>>,
-}
-
-impl Stop {
-    /// Listens for SIGINT and SIGTERM from now on, until this process ends.
-    fn listen() -> Outcome<Stop> {
-        let listen = |kind| {
-            signal(kind).map_err(|e| Failure::bug(format!("cannot listen for signals: {e}")))
-        };
-        let (sender, asked) = watch::channel(None);
-        let (interrupt, terminate) =
-            (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-        tokio::spawn(tell(sender, interrupt, terminate));
-        Ok(Stop { asked })
-    }
-
-    fn is_requested(&self) -> bool {
-        self.asked.borrow().is_some()
-    }
-
-    /// What the process exits with.
-    fn exit(&self) -> Exit {
-        self.asked.borrow().unwrap_or(Exit::Done)
-    }
-
-    /// Waits until somebody does.
-    async fn requested(mut self) {
-        if self.asked.wait_for(Option::is_some).await.is_err() {
-            // Nobody listens any more, so that nobody asks.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-async fn tell(sender: watch::Sender<Option<Exit>>, mut interrupt: Signal, mut terminate: Signal) {
-    let exit = tokio::select! {
-        _ = interrupt.recv() => Exit::Interrupted,
-        _ = terminate.recv() => Exit::Terminated,
-    };
-    sender.send_replace(Some(exit));
-    sender.closed().await;
 }

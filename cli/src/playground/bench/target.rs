@@ -1,18 +1,14 @@
 //! What is measured: a cluster that runs, or one that is made for it.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
 use super::args::{BenchArgs, Workload};
-use crate::cluster::local::{Links, LocalCluster, LocalName, Places};
+use crate::cluster::local::{LocalCluster, LocalName, Places};
 use crate::cluster::{Probe, endpoints, status};
 use crate::output::{Code, Failure, Outcome, Output};
-use crate::playground::local::up::{Wish, up};
-
-/// How long a cluster may take to come up.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+use crate::playground::local::up::{UpArgs, up};
 
 /// The files of a cluster that is thrown away. They lie with the data of other local clusters, not
 /// in the directory for temporary files: that may be memory, where a sync costs nothing.
@@ -56,14 +52,7 @@ impl Target {
         output: Output,
     ) -> Outcome<Target> {
         if let Some(Scratch { places, .. }) = scratch {
-            let wish = Wish {
-                nodes: Some(args.nodes),
-                base_port: Some(0),
-                data_dir: None,
-                links: Links::Direct,
-                timeout: READY_WITHIN,
-            };
-            up(places, &wish, output).await?;
+            up(places, &UpArgs::temporary(args.nodes), output).await?;
             return Ok(Target {
                 endpoints: LocalCluster::require(places)?.endpoints(),
                 nodes: args.nodes.into(),

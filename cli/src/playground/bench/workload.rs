@@ -59,8 +59,7 @@ pub(super) async fn callers(args: &BenchArgs, target: &Target, count: u32) -> Ou
     }
     let mut callers = Vec::new();
     while let Some(made) = making.join_next().await {
-        let made = made.map_err(|error| Failure::bug(error.to_string()))?;
-        callers.push(made.map_err(|failed| failed.failure())?);
+        callers.push(made?.map_err(|failed| failed.failure())?);
     }
     Ok(callers)
 }

@@ -55,11 +55,11 @@ impl Killed {
 pub(super) async fn run(places: &Places, endpoints: &[String]) -> Outcome<Killed> {
     let connection = Connection::to(endpoints.to_vec(), NAMESPACE, TIMEOUT);
     let state = connection.client.state();
-    let object = connection.ok(state.get_object_id("writes", "cli").await).await?;
+    let object = connection.call(state.get_object_id("writes", "cli")).await?;
     let mut acknowledged = BTreeSet::new();
     let key = |n: usize| format!("write-{n:04}");
     for n in 0..WRITES {
-        connection.ok(state.set(object, &key(n), b"1".to_vec()).await).await?;
+        connection.call(state.set(object, &key(n), b"1".to_vec())).await?;
         acknowledged.insert(key(n));
     }
     let node = leader_node(places).await?;
@@ -70,18 +70,18 @@ pub(super) async fn run(places: &Places, endpoints: &[String]) -> Outcome<Killed
     let killed = Instant::now();
     kill_quietly(places, &node).await?;
     // Sent after the kill, so that its answer proves a new leader.
-    connection.ok(state.set(object, &key(WRITES + 1), b"1".to_vec()).await).await?;
+    connection.call(state.set(object, &key(WRITES + 1), b"1".to_vec())).await?;
     let took = killed.elapsed();
     acknowledged.insert(key(WRITES + 1));
     if let Ok(Ok(_)) = in_flight.await {
         acknowledged.insert(key(WRITES));
     }
     for n in WRITES + 2..2 * WRITES {
-        connection.ok(state.set(object, &key(n), b"1".to_vec()).await).await?;
+        connection.call(state.set(object, &key(n), b"1".to_vec())).await?;
         acknowledged.insert(key(n));
     }
     let there: BTreeSet<String> =
-        connection.ok(state.list(object).await).await?.into_iter().map(|item| item.name).collect();
+        connection.call(state.list(object)).await?.into_iter().map(|item| item.name).collect();
     let lost: Vec<&String> = acknowledged.difference(&there).collect();
     require(lost.is_empty(), || format!("acknowledged writes are lost: {lost:?}"))?;
     connection.close().await;

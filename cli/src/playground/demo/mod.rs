@@ -12,20 +12,20 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::local::down::tear_down;
 use super::local::failover::fail_over;
 use super::local::nodes::start_one;
-use super::local::up::{Wish, up};
+use super::local::ready::{not_back, until_healthy};
+use super::local::up::{UpArgs, up};
 use crate::cluster::Probe;
-use crate::cluster::local::{Links, LocalCluster, Places};
-use crate::cluster::status::{Verdict, look};
+use crate::cluster::local::{LocalCluster, Places};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output, print_line};
+use crate::system::StopSignals;
 use crate::words::{human, millis, node_name, parse_duration};
 
-/// How long the cluster may take to come up, or to be whole again.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+/// How long the cluster may take to be healthy after a restart.
+const HEALTHY_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
@@ -40,12 +40,12 @@ pub(crate) struct DemoArgs {
 
 /// What is told while it happens: lines for people, one object at the end for scripts.
 #[derive(Debug)]
-struct Tale {
+struct Story {
     output: Output,
     acts: Vec<Value>,
 }
 
-impl Tale {
+impl Story {
     fn say(&self, lines: &str) {
         if self.output.format == Format::Text {
             lines.split('\n').for_each(print_line);
@@ -65,15 +65,10 @@ pub(crate) async fn run(args: &DemoArgs, output: Output) -> Outcome<Exit> {
         .tempdir()
         .map_err(|error| Failure::file("make a directory in", &std::env::temp_dir(), &error))?;
     let places = Places::under(root.path());
-    let listen = |kind| {
-        signal(kind).map_err(|error| Failure::bug(format!("cannot listen for signals: {error}")))
-    };
-    let (mut interrupt, mut terminate) =
-        (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut signals = StopSignals::listen()?;
     let done = tokio::select! {
         done = acts(args, &places, output) => done,
-        _ = interrupt.recv() => Ok(Exit::Interrupted),
-        _ = terminate.recv() => Ok(Exit::Terminated),
+        exit = signals.next() => Ok(exit),
     };
     let done = done.map_err(|failure| with_logs(failure, &places));
     tear_down(&places).await;
@@ -82,69 +77,45 @@ pub(crate) async fn run(args: &DemoArgs, output: Output) -> Outcome<Exit> {
 
 async fn acts(args: &DemoArgs, places: &Places, output: Output) -> Outcome<Exit> {
     let begin = Instant::now();
-    let mut tale = Tale { output, acts: Vec::new() };
-    tale.say("A temporary cluster of real processes on this machine:\n");
-    let wish = Wish {
-        nodes: Some(args.nodes),
-        base_port: Some(0),
-        data_dir: None,
-        links: Links::Direct,
-        timeout: READY_WITHIN,
-    };
-    let report = up(places, &wish, output).await?;
+    let mut story = Story { output, acts: Vec::new() };
+    story.say("A temporary cluster of real processes on this machine:\n");
+    let report = up(places, &UpArgs::temporary(args.nodes), output).await?;
     let ready_ms = millis(report.took);
-    tale.act(&report.head(), json!({ "act": "up", "nodes": args.nodes, "ready_ms": ready_ms }));
+    story.act(&report.head(), json!({ "act": "up", "nodes": args.nodes, "ready_ms": ready_ms }));
     let endpoints = LocalCluster::require(places)?.endpoints();
 
-    tale.say("\nCreate once: all callers try to create the same value.");
+    story.say("\nCreate once: all callers try to create the same value.");
     let race = race::run(&endpoints).await?;
-    tale.act(&format!("  {}", race.sentence()), race.json());
+    story.act(&format!("  {}", race.sentence()), race.json());
 
-    tale.say("\nKill the leader with SIGKILL while a client writes.");
+    story.say("\nKill the leader with SIGKILL while a client writes.");
     let killed = leader_kill::run(places, &endpoints).await?;
-    tale.act(&format!("  {}", killed.sentence()), killed.json());
+    story.act(&format!("  {}", killed.sentence()), killed.json());
     let restart = Instant::now();
     start_one(places, killed.node, output).await?;
-    whole_again(&endpoints).await?;
+    let healthy = until_healthy(&Probe::new(&endpoints), HEALTHY_WITHIN, |_| true).await;
+    healthy.map_err(|last| last.failure().unwrap_or_else(|| not_back(&last)))?;
     let name = node_name(killed.node);
-    tale.say(&format!("  {name} is started again, and back after {}.", human(restart.elapsed())));
+    story.say(&format!("  {name} is started again, and back after {}.", human(restart.elapsed())));
 
-    tale.say("\nKill a master that owns a change source.");
-    let handover = fail_over(&endpoints, args.ttl).await?;
-    let mut json = handover.json();
+    story.say("\nKill a master that owns a change source.");
+    let failover = fail_over(&endpoints, args.ttl).await?;
+    let mut json = failover.json();
     json["act"] = json!("fail-over");
-    tale.act(&format!("  {}", handover.sentence()), json);
+    story.act(&format!("  {}", failover.sentence()), json);
 
     let took = begin.elapsed();
     match output.format {
-        Format::Text => tale.say(&format!(
+        Format::Text => story.say(&format!(
             "\nAll checks passed in {}. Try it yourself: holdfast up, then holdfast status --watch",
             human(took)
         )),
         Format::Json | Format::Jsonl => output.answer(
             "",
-            || json!({ "schema": "holdfast.demo/v1", "acts": tale.acts, "took_ms": millis(took) }),
+            || json!({ "schema": "holdfast.demo/v1", "acts": story.acts, "took_ms": millis(took) }),
         ),
     }
     Ok(Exit::Done)
-}
-
-/// Waits until all nodes answer and follow.
-async fn whole_again(endpoints: &[String]) -> Outcome<()> {
-    let begin = Instant::now();
-    let probe = Probe::new(endpoints);
-    loop {
-        let assessment = look(&probe).await;
-        if assessment.verdict == Verdict::Healthy {
-            return Ok(());
-        }
-        if begin.elapsed() > READY_WITHIN {
-            return Err(assessment.failure().unwrap_or_else(|| {
-                Failure::new(Code::NotReady, "not all nodes came back").cause(assessment.troubles())
-            }));
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 /// A check that must hold.

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use super::require;
 use crate::cluster::Connection;
-use crate::output::{Failure, Outcome, bytes_text};
+use crate::output::{Outcome, bytes_text};
 use crate::playground::local::ready::NAMESPACE;
 use crate::words::{measured, millis};
 
@@ -65,7 +65,7 @@ pub(super) async fn run(endpoints: &[String]) -> Outcome<Race> {
     let begin = Instant::now();
     let mut outcomes = Vec::new();
     while let Some(outcome) = racing.join_next().await {
-        outcomes.push(outcome.map_err(|error| Failure::bug(error.to_string()))??);
+        outcomes.push(outcome??);
     }
     let took = begin.elapsed();
     let created = outcomes.iter().filter(|outcome| outcome.created).count();
@@ -89,7 +89,7 @@ async fn race(endpoint: String, caller: usize, start: Arc<Barrier>) -> Outcome<C
     start.wait().await;
     let object = connection.ok(object).await?;
     let value = format!("\"caller {caller}\"").into_bytes();
-    let created = connection.ok(state.create(object, "winner", value).await).await;
+    let created = connection.call(state.create(object, "winner", value)).await;
     connection.close().await;
     created
 }

@@ -14,7 +14,7 @@ use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{human, listed, millis};
 
 /// How long a node may take to hand over and finish, after which it is killed.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// How long a killed process may take to be gone.
 const KILL_WITHIN: Duration = Duration::from_secs(2);
 
@@ -49,7 +49,8 @@ impl Ended {
 }
 
 /// Stops the cluster.
-pub(crate) async fn run(places: &Places, purge: bool, output: Output) -> Outcome<()> {
+pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
+    let (places, purge) = (&Places::of(&args.local.name)?, args.purge);
     let begin = Instant::now();
     let Some(cluster) = LocalCluster::load(places)? else {
         let text = format!("There is no local cluster called {}: nothing to stop.", places.name);
@@ -158,11 +159,6 @@ pub(crate) async fn tear_down(places: &Places) {
     // Whatever cannot be stopped is gone, or not ours any more.
     let _ended = stop_all(&cluster).await;
     network::stop(&cluster).await;
-}
-
-/// How long one node is given to stop.
-pub(crate) const fn stop_within() -> Duration {
-    STOP_WITHIN
 }
 
 /// An error about a signal.

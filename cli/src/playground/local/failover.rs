@@ -16,6 +16,7 @@ use super::ready::NAMESPACE;
 use crate::cluster::local::{LocalCluster, Places};
 use crate::cluster::{CallArgs, Connection, endpoints};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress, print_line};
+use crate::system::program;
 use crate::words::{human, measured, millis, parse_duration};
 
 const SOURCE: &str = "git-main";
@@ -43,7 +44,7 @@ pub(crate) struct StandInArgs {
 
 /// What happened, and how long it took.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Handover {
+pub(crate) struct Failover {
     /// The fence of the owner that was killed.
     pub(crate) old_fence: u64,
     /// The fence of its heir.
@@ -54,7 +55,7 @@ pub(crate) struct Handover {
     pub(crate) took: Duration,
 }
 
-impl Handover {
+impl Failover {
     /// One line that sums it up.
     pub(crate) fn sentence(&self) -> String {
         format!(
@@ -88,14 +89,14 @@ impl Handover {
 pub(crate) async fn run(places: &Places, ttl: Duration, output: Output) -> Outcome<()> {
     let endpoints = LocalCluster::require(places)?.endpoints();
     let waiting = Progress::start(output, "waiting for the lease of the killed owner to run out");
-    let handover = fail_over(&endpoints, ttl).await?;
+    let failover = fail_over(&endpoints, ttl).await?;
     drop(waiting);
-    output.answer(&handover.sentence(), || handover.json());
+    output.answer(&failover.sentence(), || failover.json());
     Ok(())
 }
 
 /// Carries the fail-over out on the cluster at these endpoints.
-pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Handover> {
+pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Failover> {
     let connection = Connection::to(endpoints.to_vec(), NAMESPACE, SLACK);
     let (mut owner, old_fence) = start_owner(endpoints, ttl).await?;
     let heir = match hold(&connection, HEIR, ttl).await {
@@ -106,7 +107,7 @@ pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Ha
         }
     };
     let sources = connection.client.change_sources();
-    let source = connection.ok(sources.find_id(SOURCE).await).await?;
+    let source = connection.call(sources.find_id(SOURCE)).await?;
     kill(&mut owner).await?;
     let killed = Instant::now();
     let new_fence = wait_for_claim(&connection, &heir, source, killed + ttl + SLACK).await?;
@@ -115,12 +116,11 @@ pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Ha
     // What is left open ends by itself.
     let _lapses = heir.close().await;
     connection.close().await;
-    Ok(Handover { old_fence, new_fence, ttl, took })
+    Ok(Failover { old_fence, new_fence, ttl, took })
 }
 
 async fn start_owner(endpoints: &[String], ttl: Duration) -> Outcome<(Child, u64)> {
-    let binary = std::env::current_exe()
-        .map_err(|error| Failure::bug(format!("cannot find our own binary: {error}")))?;
+    let binary = program::binary()?;
     let mut owner = Command::new(&binary)
         .args(["__master", "--master", OWNER, "--changesource", SOURCE])
         .args(["--ttl", &format!("{}ms", ttl.as_millis())])
@@ -180,7 +180,7 @@ async fn wait_for_claim(
     deadline: Instant,
 ) -> Outcome<u64> {
     loop {
-        match connection.ok(heir.claim(source).await).await? {
+        match connection.call(heir.claim(source)).await? {
             Claimed::Granted { token } => return Ok(token),
             Claimed::AlreadyClaimed(owner) if Instant::now() >= deadline => {
                 return Err(Failure::new(
@@ -203,18 +203,18 @@ async fn check_fences(
     new: u64,
 ) -> Outcome<()> {
     let state = connection.client.state();
-    let object = connection.ok(state.get_object_id("failover", "cli").await).await?;
+    let object = connection.call(state.get_object_id("failover", "cli")).await?;
     let fence = |token| Fence { change_source: source, token };
     match state.set_fenced(object, "last_change", b"\"late\"".to_vec(), fence(old)).await {
         Err(Error::Refused { reason, .. }) if reason == "STALE_FENCE" => {}
-        Err(other) => return connection.ok(Err(other)).await,
+        Err(other) => return Err(connection.explain(&other).await),
         Ok(_) => {
             return Err(Failure::new(Code::DemoFailed, format!("the stale fence {old} was taken"))
                 .help("this must not happen: please report it"));
         }
     }
     let value = format!("\"{new}\"").into_bytes();
-    connection.ok(heir.set_fenced(object, "last_change", value, fence(new)).await).await?;
+    connection.call(heir.set_fenced(object, "last_change", value, fence(new))).await?;
     Ok(())
 }
 
@@ -225,7 +225,7 @@ pub(crate) async fn stand_in(args: &StandInArgs) -> Outcome<Exit> {
     let client: &Client = &connection.client;
     let holder = hold(&connection, &args.master, args.ttl).await?;
     let sources = client.change_sources();
-    let source = connection.ok(sources.find_id(&args.changesource).await).await?;
+    let source = connection.call(sources.find_id(&args.changesource)).await?;
     let deadline = Instant::now() + args.ttl + SLACK;
     let fence = wait_for_claim(&connection, &holder, source, deadline).await?;
     print_line(&format!("fence {fence}"));
@@ -241,18 +241,18 @@ mod tests {
 
     #[test]
     fn one_line_sums_it_up() {
-        let handover = Handover {
+        let failover = Failover {
             old_fence: 12,
             new_fence: 17,
             ttl: Duration::from_secs(1),
             took: Duration::from_millis(1_043),
         };
         assert_eq!(
-            handover.sentence(),
+            failover.sentence(),
             "git-main went from master-a to master-b 1043 ms after kill -9 (lease 1.0 s, fence 12 \
              -> 17); a write under the stale fence 12 was refused."
         );
-        assert_eq!(handover.json()["failover_ms"], 1_043);
-        assert_eq!(handover.json()["new_fence"], "17");
+        assert_eq!(failover.json()["failover_ms"], 1_043);
+        assert_eq!(failover.json()["new_fence"], "17");
     }
 }

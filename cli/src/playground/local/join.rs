@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::network;
 use super::ports::{self, Pair};
-use super::ready::{self, Wait};
+use super::ready::{self, Startup};
 use super::report::NodeLine;
 use super::spawn::{Start, Started, spawn};
 use crate::cluster::Probe;
@@ -22,11 +22,11 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     let waiting = Progress::start(output, format!("waiting for {} to vote", node_name(id)));
     let deadline = begin + timeout;
     let probe = Probe::eager(&cluster.endpoints());
-    let mut wait = Wait { probe, started: &mut started, deadline };
+    let mut startup = Startup { probe, started: &mut started, deadline };
     let joined = async {
-        wait.until_votes(id).await?;
+        startup.until_votes(id).await?;
         let revision = ready::write(&cluster.endpoints(), deadline).await?;
-        wait.until_applied(id, revision).await
+        startup.until_applied(id, revision).await
     };
     let seen = match joined.await {
         Ok(seen) => seen,
@@ -38,7 +38,7 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     drop(waiting);
     note_joined(places, id).await?;
     let line = NodeLine::of(cluster.node(id)?, &seen);
-    let status = look(&wait.probe).await;
+    let status = look(&startup.probe).await;
     let (answering, voters, can_lose) =
         (status.voters_answering(), status.voters().count(), status.can_lose);
     let took = begin.elapsed();
@@ -100,8 +100,7 @@ async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
 
 /// Ten above the last node, as `up` lays them out; anywhere free if those are taken.
 fn next_ports(cluster: &LocalCluster) -> Outcome<Pair> {
-    let port = |endpoint: &str| endpoint.rsplit_once(':')?.1.parse::<u16>().ok();
-    let last = cluster.nodes.iter().filter_map(|node| port(&node.endpoint)).max();
+    let last = cluster.nodes.iter().filter_map(|node| ports::of(&node.endpoint)).max();
     let behind = last.and_then(|last| ports::behind(last).ok());
     match behind {
         Some(pair) if ports::require_free(&[pair.0, pair.1]).is_ok() => Ok(pair),

@@ -12,7 +12,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::cluster::local::{LocalCluster, LocalNameArgs, Places};
-use crate::output::{Code, Failure, Format, Outcome, Output, print_json, print_line};
+use crate::output::{Code, Failure, Format, Outcome, Output, print_json, print_line, with_schema};
 use crate::words::NodeRef;
 
 /// How often followed logs are looked at.
@@ -40,6 +40,7 @@ struct Line {
 }
 
 /// A log on its way to us.
+#[derive(Default)]
 struct Tail {
     node: String,
     path: PathBuf,
@@ -50,14 +51,9 @@ struct Tail {
 }
 
 /// Prints the logs.
-pub(crate) async fn run(
-    places: &Places,
-    node: Option<NodeRef>,
-    follow: bool,
-    output: Output,
-) -> Outcome<()> {
-    let cluster = LocalCluster::require(places)?;
-    let nodes = match node {
+pub(crate) async fn run(args: &LogsArgs, output: Output) -> Outcome<()> {
+    let cluster = LocalCluster::require(&Places::of(&args.local.name)?)?;
+    let nodes = match args.node {
         None => cluster.nodes.clone(),
         Some(NodeRef::Id(id)) => vec![cluster.node(id)?.clone()],
         Some(NodeRef::Leader) => {
@@ -67,17 +63,11 @@ pub(crate) async fn run(
     };
     let mut tails: Vec<Tail> = nodes
         .into_iter()
-        .map(|node| Tail {
-            node: node.name(),
-            path: node.log,
-            read_to: 0,
-            rest: Vec::new(),
-            time: String::new(),
-        })
+        .map(|node| Tail { node: node.name(), path: node.log, ..Tail::default() })
         .collect();
     let is_single = tails.len() == 1;
     let lines = read_all(&mut tails)?;
-    if output.format == Format::Json && !follow {
+    if output.format == Format::Json && !args.follow {
         output.answer("", || {
             let rows: Vec<_> = lines.iter().map(row).collect();
             json!({ "schema": "holdfast.logs/v1", "lines": rows })
@@ -85,7 +75,7 @@ pub(crate) async fn run(
         return Ok(());
     }
     print(&lines, is_single, output);
-    if !follow {
+    if !args.follow {
         return Ok(());
     }
     loop {
@@ -113,11 +103,7 @@ fn print(lines: &[Line], is_single: bool, output: Output) {
         match output.format {
             Format::Text if is_single => print_line(&line.text),
             Format::Text => print_line(&format!("{}  {}", line.node, line.text)),
-            Format::Json | Format::Jsonl => {
-                let mut row = row(line);
-                row["schema"] = json!("holdfast.logs/v1");
-                print_json(&row);
-            }
+            Format::Json | Format::Jsonl => print_json(&with_schema("holdfast.logs/v1", row(line))),
         }
     }
 }
@@ -169,13 +155,7 @@ mod tests {
     use super::*;
 
     fn tail(node: &str) -> Tail {
-        Tail {
-            node: node.to_owned(),
-            path: PathBuf::new(),
-            read_to: 0,
-            rest: Vec::new(),
-            time: String::new(),
-        }
+        Tail { node: node.to_owned(), ..Tail::default() }
     }
 
     #[test]

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::down::{ask_to_stop, finish, stop_within, unable};
+use super::down::{STOP_WITHIN, ask_to_stop, finish, unable};
 use super::network;
-use super::ready::Wait;
+use super::ready::Startup;
 use super::spawn::{Start, Started, spawn};
 use crate::cluster::local::{LocalCluster, LocalNode, Lock, Places, ProcessState};
 use crate::cluster::{Probe, status};
@@ -130,7 +130,7 @@ async fn wait_for(node: &LocalNode, state: ProcessState) {
 pub(super) async fn stop_one(node: &LocalNode, output: Output) -> Outcome<()> {
     let _waiting = Progress::start(output, format!("waiting for {} to stop", node.name()));
     ask_to_stop(node)?;
-    if finish(node, stop_within()).await? == super::down::Ended::Killed {
+    if finish(node, STOP_WITHIN).await? == super::down::Ended::Killed {
         output.note(&format!("{} did not stop in time and was killed", node.name()));
     }
     Ok(())
@@ -142,7 +142,7 @@ pub(crate) async fn start_one(places: &Places, id: u64, output: Output) -> Outco
     let _waiting = Progress::start(output, format!("waiting for {}", node.name()));
     let probe = Probe::eager(std::slice::from_ref(&node.endpoint));
     let deadline = Instant::now() + DONE_WITHIN;
-    Wait { probe, started: &mut started, deadline }.until_answers(id).await?;
+    Startup { probe, started: &mut started, deadline }.until_answers(id).await?;
     Ok(node)
 }
 
@@ -181,7 +181,7 @@ pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<Pa
         return Ok(None);
     };
     ask_to_stop(node)?;
-    finish(node, stop_within()).await?;
+    finish(node, STOP_WITHIN).await?;
     let lock = Lock::take(places).await?;
     let mut fresh = LocalCluster::require(places)?;
     fresh.nodes.retain(|other| other.id != node.id);

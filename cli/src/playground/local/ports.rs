@@ -80,6 +80,11 @@ pub(crate) fn require_free(ports: &[u16]) -> Outcome<()> {
     Ok(())
 }
 
+/// The port of `HOST:PORT`.
+pub(super) fn of(address: &str) -> Option<u16> {
+    address.rsplit_once(':')?.1.parse().ok()
+}
+
 fn try_bind(port: u16) -> io::Result<()> {
     TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).map(drop)
 }

@@ -6,24 +6,23 @@ use serde_json::{Value, json};
 use super::network;
 use super::network::text::{node_json, of_node};
 use crate::cluster::local::{Links, LocalCluster, LocalNode, Places};
-use crate::output::{Outcome, Output, table};
+use crate::output::{Outcome, Output, Table, or_dash};
 
 /// Prints the nodes.
 pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
     let cluster = LocalCluster::require(places)?;
     let rules = network::rules(places, &cluster).await;
     let all: Vec<u64> = cluster.nodes.iter().map(|node| node.id).collect();
-    let mut nodes = table(&["NODE", "ENDPOINT", "PID", "STATE", "NETWORK"]);
-    for node in &cluster.nodes {
-        let pid = node.pid().map_or_else(|| "-".to_owned(), |pid| pid.to_string());
+    let nodes = cluster.nodes.iter().map(|node| {
         let network = match (&rules, cluster.links) {
             (Some(rules), _) => of_node(rules, node.id, &all),
             (None, Links::Direct) => "direct".to_owned(),
             (None, Links::Network) => "stopped".to_owned(),
         };
         let state = node.state().name().to_owned();
-        nodes.add_row([node.name(), node.endpoint.clone(), pid, state, network]);
-    }
+        [node.name(), node.endpoint.clone(), or_dash(node.pid()), state, network]
+    });
+    let nodes = Table::new(&["NODE", "ENDPOINT", "PID", "STATE", "NETWORK"], nodes);
     let rows = cluster.nodes.iter().map(|node| row(node, rules.as_ref(), &all)).collect();
     output.list("holdfast.ps/v1", "nodes", &nodes, rows);
     Ok(())

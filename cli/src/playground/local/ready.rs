@@ -1,22 +1,24 @@
 //! Waiting for a local cluster: until its nodes vote, and until a write has reached all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use holdfast_client::{Client, ClientConfig};
 
 use super::spawn::Started;
 use crate::cluster::probe::{self, NODE_WITHIN, NodeStatus, Seen};
+use crate::cluster::status::{Assessment, Verdict, look};
 use crate::cluster::{Probe, connect};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::node_name;
 
 /// The namespace of what the local cluster writes itself.
 pub(crate) const NAMESPACE: &str = "_local";
+const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Waits for nodes that we started, and notices when one of them ends instead.
 #[derive(Debug)]
-pub(crate) struct Wait<'a> {
+pub(crate) struct Startup<'a> {
     /// Asks the nodes.
     pub(crate) probe: Probe,
     /// Those that we have just started.
@@ -25,7 +27,7 @@ pub(crate) struct Wait<'a> {
     pub(crate) deadline: Instant,
 }
 
-impl Wait<'_> {
+impl Startup<'_> {
     /// Until all of these nodes vote, and all voters answer and follow one leader.
     pub(crate) async fn until_all_vote(&mut self, wanted: &[u64]) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| all_vote(seen, wanted)).await
@@ -87,6 +89,30 @@ impl Wait<'_> {
             }
         }
     }
+}
+
+/// Assesses the cluster until it is healthy and `is_enough`. After `within`, the error is the last assessment.
+pub(crate) async fn until_healthy(
+    probe: &Probe,
+    within: Duration,
+    is_enough: impl Fn(&Assessment) -> bool,
+) -> Result<Assessment, Box<Assessment>> {
+    let began = Instant::now();
+    loop {
+        let assessment = look(probe).await;
+        if assessment.verdict == Verdict::Healthy && is_enough(&assessment) {
+            return Ok(assessment);
+        }
+        if began.elapsed() >= within {
+            return Err(assessment.into());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// The error for a cluster that is not healthy again after a restart.
+pub(crate) fn not_back(last: &Assessment) -> Failure {
+    Failure::new(Code::NotReady, "not all nodes came back").cause(last.troubles())
 }
 
 fn answers(seen: &BTreeMap<String, Seen>) -> Vec<NodeStatus> {

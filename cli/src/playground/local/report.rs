@@ -5,37 +5,23 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::local::{LocalName, LocalNode};
+use crate::cluster::local::{LocalNode, Places};
 use crate::cluster::probe::{NodeStatus, role_name};
-use crate::output::{Output, one_line};
-use crate::words::{can_fail, human, millis, node_name};
+use crate::output::{Output, one_line, or_dash};
+use crate::words::{can_fail, human, millis};
 
 /// A node as a start shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeLine {
-    /// Its number.
-    pub(crate) id: u64,
-    /// Where clients reach it.
-    pub(crate) endpoint: String,
-    /// Where other nodes reach it.
-    pub(crate) peer: String,
-    /// Its process.
-    pub(crate) pid: Option<i32>,
-    /// What it is in the cluster.
-    pub(crate) role: &'static str,
-    /// Its data.
-    pub(crate) data_dir: PathBuf,
-    /// Its output.
-    pub(crate) log: PathBuf,
+    node: LocalNode,
+    pid: Option<i32>,
+    role: &'static str,
 }
 
 /// A start that came to its end.
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
-    /// The cluster's name.
-    pub(crate) name: LocalName,
-    /// What commands need so that they mean this cluster.
-    pub(crate) name_flag: String,
+    pub(crate) places: Places,
     /// Where its data is.
     pub(crate) data_dir: PathBuf,
     /// All its nodes.
@@ -50,34 +36,25 @@ impl NodeLine {
     /// The line of a node, given what the nodes say.
     pub(crate) fn of(node: &LocalNode, seen: &[NodeStatus]) -> Self {
         let status = seen.iter().find(|status| status.header.node_id == node.id);
-        Self {
-            id: node.id,
-            endpoint: node.endpoint.clone(),
-            peer: node.peer.clone(),
-            pid: node.pid(),
-            role: status.map_or("unreachable", |status| role_name(status)),
-            data_dir: node.data_dir.clone(),
-            log: node.log.clone(),
-        }
+        Self { node: node.clone(), pid: node.pid(), role: status.map_or("unreachable", role_name) }
     }
 
     /// As text, two blanks before it.
     pub(crate) fn text(&self) -> String {
-        let pid = self.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
-        let name = node_name(self.id);
-        format!("  {name}  {}  pid {pid}  {}", self.endpoint, self.role)
+        let NodeLine { node, pid, role } = self;
+        format!("  {}  {}  pid {}  {role}", node.name(), node.endpoint, or_dash(*pid))
     }
 
     /// As JSON.
     pub(crate) fn json(&self) -> Value {
         json!({
-            "node": node_name(self.id),
-            "endpoint": self.endpoint,
-            "peer": self.peer,
+            "node": self.node.name(),
+            "endpoint": self.node.endpoint,
+            "peer": self.node.peer,
             "pid": self.pid,
             "role": self.role,
-            "data_dir": self.data_dir,
-            "log": self.log,
+            "data_dir": self.node.data_dir,
+            "log": self.node.log,
         })
     }
 }
@@ -109,12 +86,12 @@ impl Report {
     /// The address of the status page. Every node serves it; "Break" kills the leader, so this is a follower's.
     fn page(&self) -> String {
         let follower = self.nodes.iter().find(|node| node.role == "follower");
-        let node = follower.or(self.nodes.first()).expect("a cluster has a node");
-        format!("http://{}/", node.endpoint)
+        let line = follower.or(self.nodes.first()).expect("a cluster has a node");
+        format!("http://{}/", line.node.endpoint)
     }
 
     fn text(&self) -> String {
-        let flag = &self.name_flag;
+        let flag = self.places.name_flag();
         let stop = format!("holdfast down{flag}");
         format!(
             "{head}\nStatus page: {page}\n\n  Look    holdfast status --watch{flag}\n  Try     \
@@ -129,7 +106,7 @@ impl Report {
     fn json(&self) -> Value {
         json!({
             "schema": "holdfast.up/v1",
-            "name": self.name.as_str(),
+            "name": self.places.name.as_str(),
             "nodes": self.nodes.iter().map(NodeLine::json).collect::<Vec<_>>(),
             "page": self.page(),
             "ready_ms": millis(self.took),
@@ -151,20 +128,24 @@ mod tests {
     use super::*;
 
     fn report() -> Report {
-        let node = |id: u64, role| NodeLine {
-            id,
-            endpoint: format!("127.0.0.1:{}", 7470 + 10 * id),
-            peer: format!("127.0.0.1:{}", 7471 + 10 * id),
+        let line = |id: u64, role| NodeLine {
+            node: LocalNode {
+                id,
+                endpoint: format!("127.0.0.1:{}", 7470 + 10 * id),
+                peer: format!("127.0.0.1:{}", 7471 + 10 * id),
+                data_dir: format!("/data/n{id}").into(),
+                made_here: true,
+                log: format!("/logs/n{id}.log").into(),
+                joined: true,
+                process: None,
+            },
             pid: Some(4119 + i32::try_from(id).unwrap()),
             role,
-            data_dir: format!("/data/n{id}").into(),
-            log: format!("/logs/n{id}.log").into(),
         };
         Report {
-            name: LocalName::default_name(),
-            name_flag: String::new(),
+            places: Places::under("/".as_ref()),
             data_dir: "/data".into(),
-            nodes: vec![node(1, "follower"), node(2, "leader"), node(3, "follower")],
+            nodes: vec![line(1, "follower"), line(2, "leader"), line(3, "follower")],
             voters: 3,
             took: Duration::from_millis(1_310),
         }

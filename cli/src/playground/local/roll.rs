@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::nodes::{start_one, stop_one};
+use super::ready::until_healthy;
 use crate::cluster::Probe;
 use crate::cluster::local::{LocalCluster, Places};
-use crate::cluster::status::{Assessment, Verdict, look};
+use crate::cluster::status::Assessment;
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{human, millis};
-
-const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
     let (began, cluster) = (Instant::now(), LocalCluster::require(places)?);
@@ -41,24 +40,13 @@ pub(super) async fn run(places: &Places, timeout: Duration, output: Output) -> O
 }
 
 async fn healthy(probe: &Probe, timeout: Duration, output: Output) -> Outcome<Assessment> {
-    let (began, _waiting) =
-        (Instant::now(), Progress::start(output, "waiting until the cluster is healthy"));
-    loop {
-        let assessment = look(probe).await;
-        let has_spare = assessment.can_lose > 0 || assessment.voters().count() < 3;
-        if assessment.verdict == Verdict::Healthy && has_spare {
-            return Ok(assessment);
-        }
-        if began.elapsed() >= timeout {
-            return Err(assessment.failure().unwrap_or_else(|| {
-                Failure::new(
-                    Code::Degraded,
-                    "the cluster is not healthy or has no spare, so no further node was stopped",
-                )
-                .cause(assessment.troubles())
-                .help("mend what holdfast doctor finds, and run the command again")
-            }));
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    let _waiting = Progress::start(output, "waiting until the cluster is healthy");
+    let has_spare = |it: &Assessment| it.can_lose > 0 || it.voters().count() < 3;
+    until_healthy(probe, timeout, has_spare).await.map_err(|last| {
+        let what = "the cluster is not healthy or has no spare, so no further node was stopped";
+        let degraded = Failure::new(Code::Degraded, what)
+            .cause(last.troubles())
+            .help("mend what holdfast doctor finds, and run the command again");
+        last.failure().unwrap_or(degraded)
+    })
 }

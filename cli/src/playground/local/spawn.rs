@@ -10,8 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::network::behind;
+use super::ports;
 use crate::cluster::local::{Links, LocalNode, ProcessId};
 use crate::output::{Code, Failure, Outcome};
+use crate::system::program;
 use crate::words::node_name;
 
 /// Settings of one particular node; a local node must not inherit them.
@@ -57,8 +59,7 @@ pub(crate) fn spawn(node: &mut LocalNode, start: &Start, links: Links) -> Outcom
         form(node)?;
     }
     let (log, log_begin) = open_log(&node.log)?;
-    let binary = std::env::current_exe()
-        .map_err(|error| Failure::bug(format!("cannot find our own binary: {error}")))?;
+    let binary = program::binary()?;
     let mut command = Command::new(&binary);
     command.args(arguments(node, start, links)?);
     for name in ENV_OF_ONE_NODE {
@@ -128,8 +129,7 @@ fn arguments(node: &LocalNode, start: &Start, links: Links) -> Outcome<Vec<Strin
     match links {
         Links::Direct => arguments.extend(["--peer-addr".to_owned(), node.peer.clone()]),
         Links::Network => {
-            let port = node.peer.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-            let listen = behind(node.id, port.unwrap_or_default())?;
+            let listen = behind(node.id, ports::of(&node.peer).unwrap_or_default())?;
             arguments.extend(["--peer-addr".to_owned(), listen.to_string()]);
             arguments.extend(["--advertise-peer".to_owned(), node.peer.clone()]);
             arguments.extend(["--peer-source-addr".to_owned(), listen.ip().to_string()]);

@@ -11,21 +11,22 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::ready::{self, Wait};
+use super::ready::{self, Startup};
 use super::report::{NodeLine, Report};
 use super::spawn::{Start, Started, spawn};
 use super::{network, ports};
 use crate::cluster::Probe;
 use crate::cluster::local::{
-    Links, LocalCluster, LocalNameArgs, LocalNode, Lock, Places, ProcessState,
+    Links, LocalCluster, LocalName, LocalNameArgs, LocalNode, Lock, Places, ProcessState,
 };
 use crate::cluster::probe::{self, NodeStatus};
 use crate::files::dirs;
-use crate::output::{Code, Failure, Outcome, Output, Progress};
+use crate::output::{Code, Exit, Failure, Outcome, Output, Progress};
 use crate::words::parse_duration;
 
 /// Nodes of a cluster that is told nothing.
 const NODES_DEFAULT: u8 = 3;
+const TEMPORARY_READY_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
@@ -49,27 +50,35 @@ pub(crate) struct UpArgs {
     pub(crate) timeout: Duration,
 }
 
-/// What was asked of `up`; what is none follows from the cluster that there is, else the default.
-#[derive(Debug, Clone)]
-pub(crate) struct Wish {
-    /// How many nodes.
-    pub(crate) nodes: Option<u8>,
-    /// The first client port; 0 for free ones.
-    pub(crate) base_port: Option<u16>,
-    /// Where the data goes.
-    pub(crate) data_dir: Option<PathBuf>,
-    /// How the nodes are to reach each other; a cluster of which something runs stays as it is.
-    pub(crate) links: Links,
-    /// How long to wait.
-    pub(crate) timeout: Duration,
+impl UpArgs {
+    /// The flags for a cluster that is deleted after use: free ports and no proxy.
+    pub(crate) fn temporary(nodes: u8) -> UpArgs {
+        UpArgs {
+            nodes: Some(nodes),
+            local: LocalNameArgs { name: LocalName::default_name() },
+            base_port: Some(0),
+            data_dir: None,
+            direct: true,
+            timeout: TEMPORARY_READY_WITHIN,
+        }
+    }
+
+    fn links(&self) -> Links {
+        if self.direct { Links::Direct } else { Links::Network }
+    }
+}
+
+pub(crate) async fn run(args: &UpArgs, output: Output) -> Outcome<Exit> {
+    up(&Places::of(&args.local.name)?, args, output).await?.print(output);
+    Ok(Exit::Done)
 }
 
 /// Starts the cluster and waits until a write has reached all of it.
-pub(crate) async fn up(places: &Places, wish: &Wish, output: Output) -> Outcome<Report> {
+pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcome<Report> {
     let begin = Instant::now();
-    let mut launch = Launch::prepare(places, wish).await?;
+    let mut launch = Launch::prepare(places, args).await?;
     let waiting = Progress::start(output, format!("waiting for {}", launch.describe()));
-    let deadline = begin + wish.timeout;
+    let deadline = begin + args.timeout;
     let seen = match launch.run(places, deadline).await {
         Ok(seen) => seen,
         Err(failure) => {
@@ -79,8 +88,7 @@ pub(crate) async fn up(places: &Places, wish: &Wish, output: Output) -> Outcome<
     };
     drop(waiting);
     Ok(Report {
-        name: places.name.clone(),
-        name_flag: places.name_flag(),
+        places: places.clone(),
         data_dir: launch.cluster.data_dir.clone(),
         nodes: launch.cluster.nodes.iter().map(|node| NodeLine::of(node, &seen)).collect(),
         voters: probe::leader(&seen).map_or(0, |leader| ready::voters(leader).len()),
@@ -98,12 +106,12 @@ struct Launch {
 
 impl Launch {
     /// Settles which nodes there are to be, starts those that need nobody else, and notes them.
-    async fn prepare(places: &Places, wish: &Wish) -> Outcome<Self> {
+    async fn prepare(places: &Places, args: &UpArgs) -> Outcome<Self> {
         let lock = Lock::take(places).await?;
         let loaded = LocalCluster::load(places)?;
         let mut cluster = match loaded.clone() {
-            Some(cluster) => known_cluster(places, cluster, wish)?,
-            None => new_cluster(places, wish)?,
+            Some(cluster) => known_cluster(places, cluster, args)?,
+            None => new_cluster(places, args)?,
         };
         require_ports(&cluster)?;
         network::ensure(places, &mut cluster, &lock).await?;
@@ -134,22 +142,22 @@ impl Launch {
             self.cluster.nodes.iter().filter(|n| !joining.contains(&n.id)).collect();
         let wanted: Vec<u64> = known.iter().filter(|n| !n.joined).map(|n| n.id).collect();
         let entries: Vec<String> = known.iter().map(|n| n.endpoint.clone()).collect();
-        let mut wait = Wait { probe, started: &mut self.started, deadline };
-        wait.until_all_vote(&wanted).await?;
+        let mut startup = Startup { probe, started: &mut self.started, deadline };
+        startup.until_all_vote(&wanted).await?;
         if !joining.is_empty() {
             let lock = Lock::take(places).await?;
             let links = self.cluster.links;
             for id in &joining {
                 let node = self.cluster.node_mut(*id)?;
                 if node.state() == ProcessState::Stopped {
-                    wait.started.push(spawn(node, &Start::Join(entries.clone()), links)?);
+                    startup.started.push(spawn(node, &Start::Join(entries.clone()), links)?);
                 }
             }
             self.cluster.save(places, &lock)?;
         }
-        wait.until_all_vote(&joining).await?;
+        startup.until_all_vote(&joining).await?;
         let revision = ready::write(&endpoints, deadline).await?;
-        let seen = wait.until_all_applied(revision).await?;
+        let seen = startup.until_all_applied(revision).await?;
         self.note_joined(places).await?;
         Ok(seen)
     }
@@ -196,18 +204,18 @@ impl Launch {
 }
 
 /// A cluster that has never been up.
-fn new_cluster(places: &Places, wish: &Wish) -> Outcome<LocalCluster> {
-    let count = wish.nodes.unwrap_or(NODES_DEFAULT);
-    let pairs = match wish.base_port.unwrap_or(ports::BASE_DEFAULT) {
+fn new_cluster(places: &Places, args: &UpArgs) -> Outcome<LocalCluster> {
+    let count = args.nodes.unwrap_or(NODES_DEFAULT);
+    let pairs = match args.base_port.unwrap_or(ports::BASE_DEFAULT) {
         0 => ports::pick_free(count)?,
         base => ports::from_base(base, count)?,
     };
-    let data_dir = match &wish.data_dir {
+    let data_dir = match &args.data_dir {
         None => places.data_dir.clone(),
         Some(dir) => dirs::data_dir(dir)?,
     };
     let mut cluster = LocalCluster::new(places, data_dir);
-    cluster.links = wish.links;
+    cluster.links = args.links();
     for (client_port, peer_port) in pairs {
         cluster.add(places, client_port, peer_port);
     }
@@ -215,7 +223,11 @@ fn new_cluster(places: &Places, wish: &Wish) -> Outcome<LocalCluster> {
 }
 
 /// A cluster that was up before: nothing about it may be asked to be otherwise.
-fn known_cluster(places: &Places, mut cluster: LocalCluster, wish: &Wish) -> Outcome<LocalCluster> {
+fn known_cluster(
+    places: &Places,
+    mut cluster: LocalCluster,
+    args: &UpArgs,
+) -> Outcome<LocalCluster> {
     let name = &places.name;
     let flag = places.name_flag();
     let is_up = |node: &LocalNode| node.state() != ProcessState::Stopped;
@@ -235,17 +247,17 @@ fn known_cluster(places: &Places, mut cluster: LocalCluster, wish: &Wish) -> Out
     let first = cluster.nodes.first().map_or("", |node| node.endpoint.as_str());
     let runs = cluster.nodes.iter().any(is_up);
     if !runs {
-        cluster.links = wish.links;
+        cluster.links = args.links();
     }
-    let differs = if wish.nodes.is_some_and(|wanted| usize::from(wanted) != nodes) {
+    let differs = if args.nodes.is_some_and(|wanted| usize::from(wanted) != nodes) {
         Some(format!("it has {nodes} nodes"))
-    } else if wish.base_port.is_some_and(|p| p != 0 && !first.ends_with(&format!(":{p}"))) {
+    } else if args.base_port.is_some_and(|p| p != 0 && !first.ends_with(&format!(":{p}"))) {
         Some(format!("its first node is at {first}"))
-    } else if let Some(dir) = &wish.data_dir
+    } else if let Some(dir) = &args.data_dir
         && dirs::data_dir(dir)? != cluster.data_dir
     {
         Some(format!("its data is in {}", cluster.data_dir.display()))
-    } else if runs && wish.links == Links::Direct && cluster.links == Links::Network {
+    } else if runs && args.direct && cluster.links == Links::Network {
         Some("some of its nodes run, and reach each other through a network".to_owned())
     } else {
         None
@@ -266,18 +278,18 @@ fn known_cluster(places: &Places, mut cluster: LocalCluster, wish: &Wish) -> Out
 
 /// The ports of the nodes that do not run must be free.
 fn require_ports(cluster: &LocalCluster) -> Outcome<()> {
-    let port = |address: &str| address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     let stopped = cluster.nodes.iter().filter(|node| node.state() == ProcessState::Stopped);
     let wanted: Vec<u16> = match cluster.links {
         // Each node listens on both of its ports.
-        Links::Direct => {
-            stopped.flat_map(|node| [&node.endpoint, &node.peer]).flat_map(|a| port(a)).collect()
-        }
+        Links::Direct => stopped
+            .flat_map(|node| [&node.endpoint, &node.peer])
+            .filter_map(|a| ports::of(a))
+            .collect(),
         // The network listens on all peer ports.
         Links::Network => {
             let peers = cluster.nodes.iter().filter(|_| !cluster.network_runs());
             let peers = peers.map(|node| &node.peer);
-            stopped.map(|node| &node.endpoint).chain(peers).flat_map(|a| port(a)).collect()
+            stopped.map(|node| &node.endpoint).chain(peers).filter_map(|a| ports::of(a)).collect()
         }
     };
     ports::require_free(&wanted)
@@ -285,19 +297,13 @@ fn require_ports(cluster: &LocalCluster) -> Outcome<()> {
 
 #[cfg(test)]
 mod tests {
-    //! What `up` makes of a wish and of the cluster that there is.
+    //! How `up` combines its flags with an existing cluster.
 
     use super::*;
     use crate::cluster::local::ProcessId;
 
-    fn wish() -> Wish {
-        Wish {
-            nodes: None,
-            base_port: None,
-            data_dir: None,
-            links: Links::Network,
-            timeout: Duration::from_secs(1),
-        }
+    fn args() -> UpArgs {
+        UpArgs { nodes: None, base_port: None, direct: false, ..UpArgs::temporary(1) }
     }
 
     fn places() -> Places {
@@ -306,7 +312,7 @@ mod tests {
 
     #[test]
     fn a_new_cluster_has_three_nodes_on_the_known_ports() {
-        let cluster = new_cluster(&places(), &wish()).unwrap();
+        let cluster = new_cluster(&places(), &args()).unwrap();
         assert_eq!(cluster.endpoints(), ["127.0.0.1:7480", "127.0.0.1:7490", "127.0.0.1:7500"]);
         assert_eq!(cluster.nodes[2].peer, "127.0.0.1:7501");
         assert_eq!(cluster.nodes[0].data_dir, PathBuf::from("/tmp/holdfast-none/data/n1"));
@@ -315,13 +321,13 @@ mod tests {
 
     #[test]
     fn a_known_cluster_is_taken_as_it_is_or_refused() {
-        let cluster = new_cluster(&places(), &wish()).unwrap();
-        let same = Wish { nodes: Some(3), base_port: Some(7480), ..wish() };
+        let cluster = new_cluster(&places(), &args()).unwrap();
+        let same = UpArgs { nodes: Some(3), base_port: Some(7480), ..args() };
         assert_eq!(known_cluster(&places(), cluster.clone(), &same).unwrap(), cluster);
         for other in [
-            Wish { nodes: Some(5), ..wish() },
-            Wish { base_port: Some(480), ..wish() },
-            Wish { data_dir: Some("/elsewhere".into()), ..wish() },
+            UpArgs { nodes: Some(5), ..args() },
+            UpArgs { base_port: Some(480), ..args() },
+            UpArgs { data_dir: Some("/elsewhere".into()), ..args() },
         ] {
             let failure = known_cluster(&places(), cluster.clone(), &other).unwrap_err();
             assert_eq!(failure.code, Code::ClusterExists);
@@ -330,22 +336,22 @@ mod tests {
 
     #[test]
     fn a_cluster_with_all_nodes_running_is_up_already() {
-        let mut cluster = new_cluster(&places(), &wish()).unwrap();
+        let mut cluster = new_cluster(&places(), &args()).unwrap();
         for node in &mut cluster.nodes[..2] {
             node.process = ProcessId::of(std::process::id());
         }
-        assert!(known_cluster(&places(), cluster.clone(), &wish()).is_ok());
+        assert!(known_cluster(&places(), cluster.clone(), &args()).is_ok());
         cluster.nodes[2].process = ProcessId::of(std::process::id());
-        assert!(known_cluster(&places(), cluster.clone(), &wish()).is_ok(), "no network");
+        assert!(known_cluster(&places(), cluster.clone(), &args()).is_ok(), "no network");
         cluster.network = ProcessId::of(std::process::id());
-        let failure = known_cluster(&places(), cluster, &wish()).unwrap_err();
+        let failure = known_cluster(&places(), cluster, &args()).unwrap_err();
         assert_eq!(failure.code, Code::AlreadyUp);
     }
 
     #[test]
     fn links_change_only_while_nothing_runs() {
-        let mut cluster = new_cluster(&places(), &wish()).unwrap();
-        let direct = Wish { links: Links::Direct, ..wish() };
+        let mut cluster = new_cluster(&places(), &args()).unwrap();
+        let direct = UpArgs { direct: true, ..args() };
         let changed = known_cluster(&places(), cluster.clone(), &direct).unwrap();
         assert_eq!(changed.links, Links::Direct);
         cluster.nodes[0].process = ProcessId::of(std::process::id());
@@ -353,7 +359,7 @@ mod tests {
         assert_eq!(failure.code, Code::ClusterExists);
         let mut direct = changed;
         direct.nodes[0].process = ProcessId::of(std::process::id());
-        let kept = known_cluster(&places(), direct, &wish()).unwrap();
+        let kept = known_cluster(&places(), direct, &args()).unwrap();
         assert_eq!(kept.links, Links::Direct);
     }
 }

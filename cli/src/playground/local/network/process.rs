@@ -12,6 +12,7 @@ use tokio::net::UnixListener;
 use super::control;
 use crate::cluster::local::{Places, ProcessId};
 use crate::output::{Exit, Failure, Outcome};
+use crate::system::program;
 
 #[derive(Debug, Args)]
 pub(crate) struct NetworkArgs {
@@ -31,8 +32,7 @@ pub(super) fn spawn(places: &Places) -> Outcome<ProcessId> {
         Ok((log.try_clone()?, log))
     };
     let (out, err) = open().map_err(|error| Failure::file("open", &path, &error))?;
-    let binary = std::env::current_exe()
-        .map_err(|error| Failure::bug(format!("cannot find our own binary: {error}")))?;
+    let binary = program::binary()?;
     let child = Command::new(&binary)
         .args(["__network", "--state-dir"])
         .arg(&places.state_dir)

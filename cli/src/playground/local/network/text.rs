@@ -83,6 +83,7 @@ pub(crate) fn json(rules: &Rules) -> Value {
 #[cfg(test)]
 mod tests {
     //! What people and scripts read of a broken network, to the letter.
+
     use std::time::Duration;
 
     use super::*;

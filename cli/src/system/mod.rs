@@ -1,0 +1,9 @@
+//! Signals, environment variables and processes, for the commands that need them.
+
+pub(crate) mod environment;
+pub(crate) mod program;
+mod signals;
+mod stat;
+
+pub(crate) use signals::StopSignals;
+pub(crate) use stat::Stat;

@@ -1,0 +1,30 @@
+//! SIGINT and SIGTERM, for commands that clean up before they exit.
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::output::{Exit, Failure, Outcome};
+
+/// Catches both signals, from its creation until the process ends.
+pub(crate) struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl StopSignals {
+    pub(crate) fn listen() -> Outcome<StopSignals> {
+        let listen = |kind| {
+            signal(kind)
+                .map_err(|error| Failure::bug(format!("cannot listen for signals: {error}")))
+        };
+        let interrupt = listen(SignalKind::interrupt())?;
+        Ok(StopSignals { interrupt, terminate: listen(SignalKind::terminate())? })
+    }
+
+    /// Waits for the next signal, and returns its exit code.
+    pub(crate) async fn next(&mut self) -> Exit {
+        tokio::select! {
+            _ = self.interrupt.recv() => Exit::Interrupted,
+            _ = self.terminate.recv() => Exit::Terminated,
+        }
+    }
+}

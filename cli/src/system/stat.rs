@@ -1,0 +1,25 @@
+//! The fields of `/proc/PID/stat` (proc_pid_stat(5)).
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+/// The fields from the third on.
+pub(crate) struct Stat(String);
+
+impl Stat {
+    /// `None` if the process has ended.
+    pub(crate) fn read(pid: impl Display) -> Option<Stat> {
+        Stat::parse(&std::fs::read(format!("/proc/{pid}/stat")).ok()?)
+    }
+
+    /// The second field is a name in brackets. It may contain any bytes, so the rest starts after the last bracket.
+    pub(crate) fn parse(line: &[u8]) -> Option<Stat> {
+        let name_end = line.iter().rposition(|byte| *byte == b')')?;
+        Some(Stat(str::from_utf8(&line[name_end + 1..]).ok()?.to_owned()))
+    }
+
+    /// The field that has this number in the manual, from 3 on.
+    pub(crate) fn field<T: FromStr>(&self, number: usize) -> Option<T> {
+        self.0.split_ascii_whitespace().nth(number - 3)?.parse().ok()
+    }
+}
