@@ -11,7 +11,6 @@ use openraft::{SnapshotPolicy, async_runtime::WatchReceiver as _};
 
 use crate::config::Config;
 use crate::monitoring::alarm::Alarms;
-use crate::raft::convert;
 use crate::raft::network::Peers;
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::replication::appends::REDIAL_AFTER;
@@ -22,7 +21,8 @@ use crate::raft::roster::Trust;
 use crate::raft::storage::log::Log;
 use crate::raft::storage::machine::{Applied, StateMachine, applied_index, snapshot_meta};
 use crate::raft::storage::repair::open_log;
-use crate::raft::types::{Member, Raft};
+use crate::raft::types::Member;
+use crate::raft::{Raft, convert};
 use crate::request::counters::Counters;
 use crate::request::forward::Forwarder;
 use crate::request::leadership;
@@ -85,7 +85,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     let applied = machine.applied();
     applied.fit_history(config.quota_bytes);
     let snapshots = Arc::new(SnapshotCounters::default());
-    take_stock(&peers, &raft_log, &applied, first_term).await?;
+    check_rejoin(&peers, &raft_log, &applied, first_term).await?;
     let ms = Duration::from_millis;
     let pace = Pace::new(ms(config.heartbeat_ms), ms(config.election_min_ms));
     let committed = Arc::new(Committed::new(raft_log.clone(), &applied, stop_reason.clone()));
@@ -177,7 +177,7 @@ async fn open(dir: &DataDir) -> Result<Opened, Unusable> {
 }
 
 /// Finds out, before consensus starts, whether this node may take part.
-async fn take_stock(
+async fn check_rejoin(
     peers: &Peers,
     log: &Log,
     applied: &Arc<Applied>,
@@ -232,7 +232,7 @@ fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, U
         // what makes its state, and its clock, good for calls.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every_entries),
-        // The log is purged by `trim`, which knows more.
+        // `log_purge` purges the log, because it also knows the bytes and the snapshots in transit.
         max_in_snapshot_log_to_keep: u64::MAX,
         // A follower is sent a snapshot only when the log it needs is gone.
         replication_lag_threshold: u64::MAX,

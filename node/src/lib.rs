@@ -53,6 +53,20 @@ mod tasks;
 #[cfg(not(feature = "sim"))]
 mod web;
 
+/// Only the peer service; simulated clients call the node directly.
+#[cfg(feature = "sim")]
+mod grpc {
+    pub(crate) mod peer;
+}
+
+/// The audit log, and a stub in place of keys and TLS.
+#[cfg(feature = "sim")]
+mod security {
+    pub(crate) mod audit;
+
+    pub(crate) use crate::sim::stubs::Security;
+}
+
 /// The parts of `store` that do no IO, and a simulated disk in place of the rest.
 #[cfg(feature = "sim")]
 mod store {

@@ -62,7 +62,12 @@ impl Nemesis<'_> {
         let lasts = lasts(random);
         match random.random_range(0..112) {
             0..18 => self.crash(victim, random),
-            18..32 => self.crash(leader, random),
+            18..25 => self.crash(leader, random),
+            // The leader's machine fails: no connection is closed, so the election timeout decides.
+            25..32 => {
+                self.isolate(leader, lasts);
+                self.crash(leader, random);
+            }
             // The power goes.
             32..40 => nodes.iter().for_each(|id| self.crash(*id, random)),
             40..48 => self.isolate(victim, lasts),

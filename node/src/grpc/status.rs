@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 
 use holdfast_machine::trust::Denial;
-use holdfast_machine::{Reach, Refusal, RefusalKind};
+use holdfast_machine::{Fault, Reach, Refusal, RefusalKind};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -30,16 +30,6 @@ enum Applied {
     Unknown,
 }
 
-impl Applied {
-    /// For a call outside a session that was not carried out: no outcome is stored for it.
-    fn of(code: Code) -> Applied {
-        if code == Code::Unavailable {
-            return Applied::NotHere;
-        }
-        Applied::No(if code == Code::InvalidArgument { Reach::Request } else { Reach::Copy })
-    }
-}
-
 /// Why the node ended a watch.
 pub(super) enum WatchEnded {
     /// Changes are forgotten that the watch is to begin with; they are remembered from `oldest` on.
@@ -52,7 +42,6 @@ pub(super) enum WatchEnded {
     },
     /// The connection has too many.
     TooMany {
-        actual: usize,
         allowed: usize,
     },
     /// No leader was heard for so long that others may know more.
@@ -68,7 +57,24 @@ struct Failure {
     fields: Vec<(&'static str, String)>,
 }
 
+impl Failure {
+    /// A call outside a session that was not carried out, so no outcome is stored for it.
+    fn new(code: Code, reason: &'static str, message: impl Into<String>) -> Failure {
+        let reach = if code == Code::InvalidArgument { Reach::Request } else { Reach::Copy };
+        let applied = if code == Code::Unavailable { Applied::NotHere } else { Applied::No(reach) };
+        Failure { code, reason, message: message.into(), applied, fields: Vec::new() }
+    }
+}
+
 impl Node {
+    /// A query's result. A fault means that the state is damaged: the node stops.
+    pub(crate) fn checked<T>(&self, result: Result<T, Fault>) -> Result<T, Status> {
+        result.map_err(|fault| {
+            self.stop_for(format!("read the state: {fault}"));
+            Status::internal(fault.to_string())
+        })
+    }
+
     /// The status of a request that the state machine (or a check before it) refused.
     pub(crate) fn refused(&self, refusal: &Refusal, revision: u64) -> Status {
         let code = match refusal.kind() {
@@ -87,35 +93,31 @@ impl Node {
         self.status(failure, revision)
     }
 
-    /// The status of a request that says something no request can mean.
-    pub(crate) fn bad_request(&self, message: String) -> Status {
-        let failure = Failure {
-            code: Code::InvalidArgument,
-            reason: "BAD_REQUEST",
-            message,
-            applied: Applied::No(Reach::Request),
-            fields: Vec::new(),
-        };
-        self.status_here(failure)
+    /// Like `refused`, at the revision that this node has applied.
+    pub(super) fn refused_now(&self, refusal: &Refusal) -> Status {
+        self.refused(refusal, self.applied.state().header().revision)
+    }
+
+    /// The status of a malformed request.
+    pub(crate) fn bad_request(&self, message: impl Into<String>) -> Status {
+        self.rejected(Code::InvalidArgument, "BAD_REQUEST", message)
     }
 
     /// The status of a call that is refused before it reaches the state machine.
-    pub(super) fn rejected(&self, code: Code, reason: &'static str, message: String) -> Status {
-        self.status_here(Failure {
-            code,
-            reason,
-            message,
-            applied: Applied::of(code),
-            fields: Vec::new(),
-        })
+    pub(super) fn rejected(
+        &self,
+        code: Code,
+        reason: &'static str,
+        message: impl Into<String>,
+    ) -> Status {
+        self.status_here(Failure::new(code, reason, message))
     }
 
     /// The status of a write in the session of another credential. A client whose credential file was replaced
     /// then opens a new session.
     pub(super) fn foreign_session(&self, message: String) -> Status {
-        let (code, reason, applied) =
-            (Code::PermissionDenied, "UNKNOWN_SESSION", Applied::No(Reach::Forgotten));
-        self.status_here(Failure { code, reason, message, applied, fields: Vec::new() })
+        let failure = Failure::new(Code::PermissionDenied, "UNKNOWN_SESSION", message);
+        self.status_here(Failure { applied: Applied::No(Reach::Forgotten), ..failure })
     }
 
     pub(super) fn denied(&self, denial: &Denial) -> Status {
@@ -139,96 +141,59 @@ impl Node {
     /// The status of a call that names a cluster other than this node's.
     pub(super) fn other_cluster(&self, named: &str) -> Status {
         let own = &self.peers.own().cluster_id;
-        let failure = Failure {
-            code: Code::FailedPrecondition,
-            reason: "OTHER_CLUSTER",
-            message: format!(
-                "call is for cluster {named}, but this node belongs to cluster {own}; open a new \
-                 session to use this cluster"
-            ),
-            applied: Applied::NotHere,
-            fields: Vec::new(),
-        };
-        self.status_here(failure)
+        let message = format!(
+            "call is for cluster {named}, but this node belongs to cluster {own}; open a new \
+             session to use this cluster"
+        );
+        let failure = Failure::new(Code::FailedPrecondition, "OTHER_CLUSTER", message);
+        self.status_here(Failure { applied: Applied::NotHere, ..failure })
     }
 
     /// The status of a call that some node may not know yet.
     pub(super) fn upgrade_pending(&self) -> Status {
-        let failure = Failure {
-            code: Code::FailedPrecondition,
-            reason: "UPGRADE_PENDING",
-            message: "some node runs an older release, which does not know this call; upgrade all \
-                      nodes first"
-                .to_owned(),
-            applied: Applied::No(Reach::Copy),
-            fields: Vec::new(),
-        };
-        self.status_here(failure)
+        let message = "some node runs an older release, which does not know this call; upgrade all \
+                       nodes first";
+        self.rejected(Code::FailedPrecondition, "UPGRADE_PENDING", message)
     }
 
     /// The status of a lookup by a name that nothing has.
     pub(crate) fn unknown_name(&self, class_name: &str, name: &str, revision: u64) -> Status {
-        let failure = Failure {
-            code: Code::NotFound,
-            reason: "UNKNOWN_OBJECT",
-            message: format!("object {class_name}/{name} does not exist"),
-            applied: Applied::No(Reach::Copy),
-            fields: vec![("name", name.to_owned()), ("class_name", class_name.to_owned())],
-        };
-        self.status(failure, revision)
+        let message = format!("object {class_name}/{name} does not exist");
+        let failure = Failure::new(Code::NotFound, "UNKNOWN_OBJECT", message);
+        let fields = vec![("name", name.to_owned()), ("class_name", class_name.to_owned())];
+        self.status(Failure { fields, ..failure }, revision)
     }
 
     pub(crate) fn write_failed(&self, failed: WriteFailed) -> Status {
-        let fields = match &failed {
-            WriteFailed::NotApplied { reason: NotProposed::NoRoom(no_room), .. } => {
-                numbers(no_room)
-            }
-            WriteFailed::NotApplied { .. } | WriteFailed::Unknown(_) => Vec::new(),
-        };
-        let (code, reason, message, applied) = match failed {
+        self.status_here(match failed {
             WriteFailed::Unknown(cause) => {
                 let message = format!(
                     "outcome unknown: {cause}; retrying with the same session and seq is safe"
                 );
-                (Code::Unknown, "OUTCOME_UNKNOWN", message, Applied::Unknown)
+                let failure = Failure::new(Code::Unknown, "OUTCOME_UNKNOWN", message);
+                Failure { applied: Applied::Unknown, ..failure }
             }
             WriteFailed::NotApplied { reason, message } => match reason {
-                NotProposed::NotLeader => {
-                    (Code::Unavailable, "NO_LEADER", message, Applied::NotHere)
-                }
-                NotProposed::Stopping => (Code::Unavailable, "STOPPING", message, Applied::NotHere),
-                NotProposed::Overloaded => {
-                    (Code::ResourceExhausted, "OVERLOADED", message, Applied::NotHere)
-                }
-                NotProposed::NoRoom(NoRoom::Quota { .. }) => {
-                    (Code::ResourceExhausted, "QUOTA_FULL", message, Applied::No(Reach::Copy))
-                }
-                NotProposed::NoRoom(NoRoom::Disk { .. } | NoRoom::Inodes { .. }) => {
-                    (Code::ResourceExhausted, "DISK_FULL", message, Applied::No(Reach::Copy))
-                }
+                NotProposed::NotLeader => Failure::new(Code::Unavailable, "NO_LEADER", message),
+                NotProposed::Stopping => Failure::new(Code::Unavailable, "STOPPING", message),
+                NotProposed::Overloaded => overloaded(message),
+                NotProposed::NoRoom(no_room) => full(&no_room, message),
             },
-        };
-        self.status_here(Failure { code, reason, message, applied, fields })
+        })
     }
 
     pub(crate) fn read_failed(&self, failed: ReadFailed) -> Status {
-        let (code, reason, message) = match failed {
+        let unavailable = |reason, message| Failure::new(Code::Unavailable, reason, message);
+        self.status_here(match failed {
             ReadFailed::NoLeader => {
-                (Code::Unavailable, "NO_LEADER", "no quorum confirmed a leader in time")
+                unavailable("NO_LEADER", "no quorum confirmed a leader in time")
             }
             ReadFailed::Behind => {
-                (Code::Unavailable, "BEHIND", "this node is waiting for its disk; ask another node")
+                unavailable("BEHIND", "this node is waiting for its disk; ask another node")
             }
-            ReadFailed::Overloaded => (
-                Code::ResourceExhausted,
-                "OVERLOADED",
-                "overloaded: too many reads are already waiting",
-            ),
-            ReadFailed::Stopping => (Code::Unavailable, "STOPPING", "this node is stopping"),
-        };
-        let message = message.to_owned();
-        let applied = Applied::NotHere;
-        self.status_here(Failure { code, reason, message, applied, fields: Vec::new() })
+            ReadFailed::Overloaded => overloaded("overloaded: too many reads are already waiting"),
+            ReadFailed::Stopping => unavailable("STOPPING", "this node is stopping"),
+        })
     }
 
     pub(crate) fn change_refused(&self, refused: &members::Refused) -> Status {
@@ -252,27 +217,12 @@ impl Node {
             members::Refused::NotThere(_) => (Code::Unavailable, "JOINER_UNREACHABLE"),
             members::Refused::Failed(_) => (Code::Unavailable, "CHANGE_FAILED"),
         };
-        let applied = match refused {
+        let mut failure = Failure::new(code, reason, refused.to_string());
+        if matches!(refused, members::Refused::Failed(_)) {
             // Repeating a change of the membership is safe.
-            members::Refused::Failed(_) => Applied::Unknown,
-            members::Refused::NotLeader(_)
-            | members::Refused::OtherIncarnation { .. }
-            | members::Refused::Copy { .. }
-            | members::Refused::IdUsedBefore(_)
-            | members::Refused::Unknown(_)
-            | members::Refused::QuorumAtRisk { .. }
-            | members::Refused::InProgress
-            | members::Refused::BadEndpoint(_)
-            | members::Refused::EndpointTaken { .. }
-            | members::Refused::OtherThere { .. }
-            | members::Refused::NotThere(_)
-            | members::Refused::NotInvited
-            | members::Refused::Name(_)
-            | members::Refused::Away(_)
-            | members::Refused::OldRelease(_) => Applied::of(code),
-        };
-        let message = refused.to_string();
-        self.status_here(Failure { code, reason, message, applied, fields: Vec::new() })
+            failure.applied = Applied::Unknown;
+        }
+        self.status_here(failure)
     }
 
     pub(super) fn watch_ended(&self, ended: WatchEnded) -> Status {
@@ -294,11 +244,11 @@ impl Node {
                 ),
                 vec![("last", last.to_string())],
             ),
-            WatchEnded::TooMany { actual, allowed } => (
+            WatchEnded::TooMany { allowed } => (
                 Code::ResourceExhausted,
                 "TOO_MANY_WATCHES",
-                format!("this connection already has {actual} watches; the limit is {allowed}"),
-                vec![("actual", actual.to_string()), ("allowed", allowed.to_string())],
+                format!("this connection already has {allowed} watches; the limit is {allowed}"),
+                vec![("actual", allowed.to_string()), ("allowed", allowed.to_string())],
             ),
             WatchEnded::OutOfTouch => {
                 let message = "this node has lost contact with the leader, or lags".to_owned();
@@ -309,21 +259,16 @@ impl Node {
                 (Code::Unavailable, "STOPPING", message, Vec::new())
             }
         };
-        self.status_here(Failure { code, reason, message, applied: Applied::of(code), fields })
+        self.status_here(Failure { fields, ..Failure::new(code, reason, message) })
     }
 
     /// The status of a load that needs a body whose copy on this node is damaged. Clients ask
     /// another node.
     pub(super) fn copy_damaged(&self, object: u64, cause: &std::io::Error) -> Status {
         let node = self.peers.own().node_id;
-        let failure = Failure {
-            code: Code::Unavailable,
-            reason: "COPY_DAMAGED",
-            message: format!("object {object} cannot be read on n{node}: {cause}"),
-            applied: Applied::NotHere,
-            fields: vec![("object_id", object.to_string())],
-        };
-        self.status_here(failure)
+        let message = format!("object {object} cannot be read on n{node}: {cause}");
+        let failure = Failure::new(Code::Unavailable, "COPY_DAMAGED", message);
+        self.status_here(Failure { fields: vec![("object_id", object.to_string())], ..failure })
     }
 
     /// The status of a backup that this node cannot read from its disk.
@@ -331,20 +276,13 @@ impl Node {
         let node = self.peers.own().node_id;
         let message =
             format!("n{node} cannot read its data: {cause}; take the backup from another node");
-        let (code, reason, applied) = (Code::DataLoss, "COPY_DAMAGED", Applied::No(Reach::Copy));
-        self.status_here(Failure { code, reason, message, applied, fields: Vec::new() })
+        self.rejected(Code::DataLoss, "COPY_DAMAGED", message)
     }
 
     /// The status of an export or a listing whose reader does not keep up.
     pub(super) fn cut_off(&self, what: &str) -> Status {
-        let failure = Failure {
-            code: Code::ResourceExhausted,
-            reason: "SLOW_READER",
-            message: format!("the {what} was read too slowly and was closed; start it again"),
-            applied: Applied::No(Reach::Copy),
-            fields: Vec::new(),
-        };
-        self.status_here(failure)
+        let message = format!("the {what} was read too slowly and was closed; start it again");
+        self.rejected(Code::ResourceExhausted, "SLOW_READER", message)
     }
 
     fn status_here(&self, failure: Failure) -> Status {
@@ -387,22 +325,25 @@ pub(super) fn to_stranger(code: Code, reason: &str, message: &str) -> Status {
     let reach = if code == Code::Unavailable { "node" } else { "copy" };
     let metadata = [("applied", "no"), ("reach", reach)]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
-    Status::with_error_details(
-        code,
-        message,
-        ErrorDetails::with_error_info(reason, DOMAIN, metadata),
-    )
+    let details = ErrorDetails::with_error_info(reason, DOMAIN, metadata);
+    Status::with_error_details(code, message, details)
 }
 
-/// What a refusal for want of room says, in bytes.
-fn numbers(no_room: &NoRoom) -> Vec<(&'static str, String)> {
-    let number = |name, value: &u64| (name, value.to_string());
-    match no_room {
+fn overloaded(message: impl Into<String>) -> Failure {
+    let failure = Failure::new(Code::ResourceExhausted, "OVERLOADED", message);
+    Failure { applied: Applied::NotHere, ..failure }
+}
+
+/// The failure of a write that the quota or a disk cannot take, with the numbers.
+fn full(no_room: &NoRoom, message: String) -> Failure {
+    let (reason, numbers) = match *no_room {
         NoRoom::Quota { actual, asked, allowed } => {
-            vec![number("actual", actual), number("asked", asked), number("allowed", allowed)]
+            ("QUOTA_FULL", [("actual", actual), ("asked", asked), ("allowed", allowed)])
         }
         NoRoom::Disk { node, actual, allowed } | NoRoom::Inodes { node, actual, allowed } => {
-            vec![number("node", node), number("actual", actual), number("allowed", allowed)]
+            ("DISK_FULL", [("node", node), ("actual", actual), ("allowed", allowed)])
         }
-    }
+    };
+    let fields = numbers.map(|(name, number)| (name, number.to_string())).to_vec();
+    Failure { fields, ..Failure::new(Code::ResourceExhausted, reason, message) }
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use crate::runtime::locked;
+
 /// The alarms of one node; cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Alarms {
@@ -29,40 +31,34 @@ pub(crate) const ALL: [&str; 6] =
 impl Alarms {
     /// Raises an alarm, or changes its text; logs the first time.
     pub(crate) fn raise(&self, name: &'static str, text: String) {
-        let mut raised = self.raised.lock().expect("no code panics while it holds this lock");
-        if raised.insert(name, text.clone()).is_none() {
+        if locked(&self.raised).insert(name, text.clone()).is_none() {
             tracing::error!("alarm {name}: {text}");
         }
     }
 
     pub(crate) fn clear(&self, name: &'static str) {
-        let mut raised = self.raised.lock().expect("no code panics while it holds this lock");
-        if raised.remove(name).is_some() {
+        if locked(&self.raised).remove(name).is_some() {
             tracing::info!("alarm {name} cleared");
         }
     }
 
     /// Whether an alarm is raised.
     pub(crate) fn is_raised(&self, name: &str) -> bool {
-        let raised = self.raised.lock().expect("no code panics while it holds this lock");
-        raised.contains_key(name)
+        locked(&self.raised).contains_key(name)
     }
 
     /// What an alarm says, if it is raised.
     pub(crate) fn text(&self, name: &str) -> Option<String> {
-        let raised = self.raised.lock().expect("no code panics while it holds this lock");
-        raised.get(name).cloned()
+        locked(&self.raised).get(name).cloned()
     }
 
     /// One line each, in order of their names.
     pub(crate) fn lines(&self) -> Vec<String> {
-        let raised = self.raised.lock().expect("no code panics while it holds this lock");
-        raised.iter().map(|(name, text)| format!("{name}: {text}")).collect()
+        locked(&self.raised).iter().map(|(name, text)| format!("{name}: {text}")).collect()
     }
 
     /// Why writes are refused, if they are.
     pub(crate) fn refuses_writes(&self) -> Option<String> {
-        let raised = self.raised.lock().expect("no code panics while it holds this lock");
-        raised.get(DIVERGED).map(|text| format!("writes are refused: {text}"))
+        locked(&self.raised).get(DIVERGED).map(|text| format!("writes are refused: {text}"))
     }
 }

@@ -3,7 +3,6 @@
 pub(crate) mod codec;
 pub(crate) mod convert;
 pub(crate) mod history;
-#[cfg(not(feature = "sim"))]
 pub(crate) mod network;
 pub(crate) mod peer;
 pub(crate) mod replication;
@@ -11,5 +10,5 @@ pub(crate) mod roster;
 pub(crate) mod storage;
 pub(crate) mod types;
 
-#[cfg(feature = "sim")]
-pub(crate) use crate::sim::network;
+/// The running consensus of one node.
+pub(crate) type Raft = openraft::Raft<types::TypeConfig, storage::machine::StateMachine>;

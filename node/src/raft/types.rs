@@ -85,7 +85,6 @@ impl From<StoredMember> for Member {
     }
 }
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, super::storage::machine::StateMachine>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use holdfast_machine::{State, objects};
+use holdfast_machine::objects;
 use uuid::Uuid;
 
 use super::losses::{Losses, Salvage};
 use super::owner::Owner;
 use super::replay::replay;
 use super::successor::{Clock, Founded, Origin, Target};
-use crate::raft::storage::machine::snapshot_meta;
+use crate::raft::storage::machine::{load_state, snapshot_meta};
 use crate::raft::storage::replay::Replayed;
 use crate::runtime;
 use crate::serve::{RECOVERED_AS, ServeError};
@@ -119,8 +119,7 @@ impl Survivor {
         let identity = dir.identity().ok_or_else(empty)?;
         let cluster_id = Uuid::from_bytes(identity.cluster_id.ok_or_else(empty)?);
         let (store, rows) = StateStore::open(&dir)?;
-        let state = if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) };
-        let state = state.map_err(|fault| damaged(path, &fault))?;
+        let state = load_state(rows).map_err(|fault| damaged(path, &fault))?;
         let (replayed, lost_entries) = replay(state, &dir, |error| damaged(path, &error))?;
         let losses =
             Losses::find(&replayed.state, lost_entries, |hash| replayed.body(&store, hash))

@@ -20,7 +20,7 @@ use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::{Security, certificates};
 use crate::serve::{ServeError, found};
-use crate::store::{Building, DataDir, Identity, LogStore, Network, Place, StateStore, TrustFile};
+use crate::store::{Building, DataDir, Identity, LogStore, Network, StateStore, TrustFile};
 
 const NODE_ID: u64 = 1;
 /// A directory with only these names is empty: a file system's own, and those that a refused start leaves.
@@ -105,8 +105,7 @@ impl Target {
         let origin_ms = if clock == Clock::Checked { origin.unix_ms } else { 0 };
         let floor = floor(wall_ms, origin_ms, old.header().revision)?;
         let failed = |error: io::Error| unwritable(dir.path(), &error);
-        // 0 means "none" on the wire.
-        let incarnation = rand::random::<u64>() | 1;
+        let identity = Identity::new(None, NODE_ID);
         let is_secured = trust::authority(&old).map_err(|fault| inconsistent(&fault))?.is_some();
         let network = match (is_secured, origin.is_insecure) {
             (true, _) => Network::Secured,
@@ -114,7 +113,8 @@ impl Target {
             (false, false) => Network::Loopback,
         };
         let key = self.protect(network, origin.key)?;
-        let member = Member { incarnation, key, promote: true, ..Member::default() };
+        let member =
+            Member { incarnation: identity.incarnation, key, promote: true, ..Member::default() };
         let members = &found::alone(NODE_ID, member).map_err(failed)?;
         let succession = Succession { floor, random: rand::random(), wall_ms, members };
         let state = old.into_successor(succession).map_err(|fault| inconsistent(&fault))?;
@@ -128,13 +128,7 @@ impl Target {
         let (log, _) = LogStore::open(dir, 0)?;
         found::install(&state, NODE_ID, building, &store, &log).map_err(failed)?;
         let cluster_id = origin.replaces.map_or_else(Uuid::now_v7, |old| id_after(old, wall_ms));
-        dir.write_restored(Identity {
-            format: 0,
-            cluster_id: Some(cluster_id.into_bytes()),
-            node_id: NODE_ID,
-            incarnation,
-            place: Place::default(),
-        })?;
+        dir.write_restored(Identity { cluster_id: Some(cluster_id.into_bytes()), ..identity })?;
         Ok(Founded {
             cluster_id: cluster_id.to_string(),
             revision: state.header().revision,

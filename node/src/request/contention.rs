@@ -8,13 +8,13 @@
 //! This decides who is first and nothing else: every write is still compared with the value.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_machine::Request;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// For how long a turn is kept for who has lost: it reads the answer, and perhaps the value, and writes again.
 const KEPT_MAX: Duration = Duration::from_millis(5);
@@ -27,7 +27,7 @@ const LOST_SESSIONS_MAX: usize = 4096;
 
 /// The values that were lost at lately; clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Turns(Arc<Mutex<Values>>);
+pub(crate) struct Contention(Arc<Mutex<Values>>);
 
 #[derive(Default)]
 struct Values {
@@ -55,21 +55,21 @@ struct Kept {
 
 /// One request's turn, which ends when it is dropped.
 pub(crate) struct Turn {
-    turns: Turns,
+    contention: Contention,
     key: Vec<u8>,
     session: u64,
     /// None if nobody has lost at this value.
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Turns {
+impl Contention {
     /// Waits until a request may try to change the value that it has read; none if it does not do that.
     pub(crate) async fn take(&self, request: &Request) -> Option<Turn> {
         let key = request.contends_for()?;
         let session = request.origin?.session;
         let mut free = None;
         let waits = {
-            let mut all = self.lock();
+            let mut all = locked(&self.0);
             all.values.get_mut(&key).and_then(|value| {
                 free = value.kept.take_if(|kept| kept.session == session).map(|kept| kept.permit);
                 free.is_none().then(|| Arc::clone(&value.turn))
@@ -81,19 +81,15 @@ impl Turns {
                 .map(|permit| permit.expect("this semaphore is never closed")),
             None => free,
         };
-        Some(Turn { turns: self.clone(), key, session, permit })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Values> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        Some(Turn { contention: self.clone(), key, session, permit })
     }
 }
 
 impl Turn {
     /// Somebody else had changed the value.
     pub(crate) fn lost(self) {
-        let Turn { turns, key, session, permit } = self;
-        let mut all = turns.lock();
+        let Turn { contention, key, session, permit } = self;
+        let mut all = locked(&contention.0);
         all.sweep();
         all.kept += 1;
         let number = all.kept;
@@ -108,7 +104,7 @@ impl Turn {
             drop(all);
             runtime::spawn(async move {
                 runtime::sleep(KEPT_MAX).await;
-                if let Some(value) = turns.lock().values.get_mut(&key) {
+                if let Some(value) = locked(&contention.0).values.get_mut(&key) {
                     value.kept.take_if(|kept| kept.number == number);
                 }
             });
@@ -117,7 +113,7 @@ impl Turn {
 
     /// The value was changed.
     pub(crate) fn won(self) {
-        if let Some(value) = self.turns.lock().values.get_mut(&self.key) {
+        if let Some(value) = locked(&self.contention.0).values.get_mut(&self.key) {
             value.lost.remove(&self.session);
         }
     }
@@ -149,7 +145,7 @@ mod tests {
     use super::*;
 
     /// Session `session` wants to replace what it has read.
-    async fn take(turns: &Turns, session: u64) -> Turn {
+    async fn take(contention: &Contention, session: u64) -> Turn {
         let command = values::Command::Set {
             namespace: "default".to_owned(),
             object: 1,
@@ -161,48 +157,48 @@ mod tests {
         };
         let origin = Origin { session, seq: 1, first_incomplete: 1, resent: false };
         let request = Request { origin: Some(origin), command: Command::State(command) };
-        turns.take(&request).await.expect("it compares")
+        contention.take(&request).await.expect("it compares")
     }
 
     /// The turn, if it is free now. No timer can fire meanwhile, because nothing is awaited.
-    fn comes(turns: &Turns, session: u64) -> Option<Turn> {
-        take(turns, session).now_or_never()
+    fn comes(contention: &Contention, session: u64) -> Option<Turn> {
+        take(contention, session).now_or_never()
     }
 
     #[tokio::test]
     async fn who_has_lost_and_comes_back_is_let_through_first() {
-        let turns = Turns::default();
-        let first = take(&turns, 1).await;
+        let contention = Contention::default();
+        let first = take(&contention, 1).await;
         assert!(first.permit.is_none(), "nobody has lost yet");
         first.lost();
-        take(&turns, 1).await.lost();
-        assert!(comes(&turns, 2).is_none(), "the turn is kept for 1");
-        let again = comes(&turns, 1).expect("its own");
-        assert!(comes(&turns, 2).is_none(), "it is writing");
+        take(&contention, 1).await.lost();
+        assert!(comes(&contention, 2).is_none(), "the turn is kept for 1");
+        let again = comes(&contention, 1).expect("its own");
+        assert!(comes(&contention, 2).is_none(), "it is writing");
         again.won();
-        comes(&turns, 2).expect("it is over").won();
+        comes(&contention, 2).expect("it is over").won();
     }
 
     #[tokio::test]
     async fn who_asks_once_is_not_waited_for_and_who_goes_away_not_for_long() {
-        let turns = Turns::default();
-        take(&turns, 1).await.lost();
-        comes(&turns, 2).expect("1 has not come back").lost();
-        take(&turns, 1).await.lost();
-        assert!(comes(&turns, 2).is_none(), "the turn is kept for 1");
+        let contention = Contention::default();
+        take(&contention, 1).await.lost();
+        comes(&contention, 2).expect("1 has not come back").lost();
+        take(&contention, 1).await.lost();
+        assert!(comes(&contention, 2).is_none(), "the turn is kept for 1");
         // The timer of the kept turn starts first, so it fires no later than this one.
         tokio::task::yield_now().await;
         runtime::sleep(KEPT_MAX).await;
         tokio::task::yield_now().await;
-        assert!(comes(&turns, 2).is_some_and(|next| next.permit.is_some()));
+        assert!(comes(&contention, 2).is_some_and(|next| next.permit.is_some()));
     }
 
     #[tokio::test]
     async fn sessions_that_lose_once_and_go_are_not_remembered_for_ever() {
-        let turns = Turns::default();
+        let contention = Contention::default();
         for session in 0..=LOST_SESSIONS_MAX as u64 {
-            take(&turns, session).await.lost();
-            let all = turns.lock();
+            take(&contention, session).await.lost();
+            let all = locked(&contention.0);
             let value = all.values.values().next().expect("one");
             assert!(value.lost.len() <= LOST_SESSIONS_MAX && value.lost.contains(&session));
         }
@@ -210,9 +206,9 @@ mod tests {
 
     #[tokio::test]
     async fn values_are_forgotten_when_nobody_wants_them() {
-        let turns = Turns::default();
-        take(&turns, 1).await.lost();
-        let mut all = turns.lock();
+        let contention = Contention::default();
+        take(&contention, 1).await.lost();
+        let mut all = locked(&contention.0);
         let value = all.values.values_mut().next().expect("one");
         value.lost_at =
             runtime::now().checked_sub(LOST_MAX).expect("a machine that is up for long");

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::admission::{AdmissionQueue, Limits, Place};
 use super::propose::{Attempt, Failed, NotProposed};
 use super::quota::NoRoom;
+use crate::monitoring::words::millis;
 use crate::raft::network::{ForwardStream, Peers};
 use crate::raft::peer::PeerError;
 use crate::raft::roster::distances::DIAL_TRIPS;
@@ -22,7 +23,7 @@ use crate::runtime::{self, Instant};
 
 /// How many requests are on their way to the leader, from their arrival to their answer; one more
 /// is refused as overloaded. Bytes: 256 of the longest values.
-const ON_THEIR_WAY: Limits =
+const IN_FLIGHT: Limits =
     Limits { waiting: "for the leader's answer", calls_max: 16_384, bytes_max: 256 << 20 };
 /// How many requests wait for the connection to take them.
 const ON_STREAM_MAX: usize = 1024;
@@ -52,9 +53,9 @@ struct Owed {
 
 impl Forwarder {
     pub(crate) fn start(peers: Peers, tasks: &runtime::Tasks) -> Forwarder {
-        let (queue, outgoing) = mpsc::channel(ON_THEIR_WAY.calls_max);
+        let (queue, outgoing) = mpsc::channel(IN_FLIGHT.calls_max);
         tasks.spawn(run(peers, outgoing));
-        Forwarder { queue, admission: AdmissionQueue::new(ON_THEIR_WAY) }
+        Forwarder { queue, admission: AdmissionQueue::new(IN_FLIGHT) }
     }
 
     /// Sends a request to the leader and waits for its answer, at most until the deadline.
@@ -64,31 +65,29 @@ impl Forwarder {
         request: &Request,
         deadline: Instant,
     ) -> Attempt {
-        let encoded = request.encode().map_err(|error| Failed::NotProposed {
-            reason: NotProposed::Overloaded,
-            message: error.to_string(),
-        })?;
-        let place = self.admission.take(encoded.len()).map_err(|crowded| Failed::NotProposed {
-            reason: NotProposed::Overloaded,
-            message: crowded.to_string(),
-        })?;
+        let encoded = request
+            .encode()
+            .map_err(|error| Failed::not_proposed(NotProposed::Overloaded, error))?;
+        let place = self
+            .admission
+            .take(encoded.len())
+            .map_err(|crowded| Failed::not_proposed(NotProposed::Overloaded, crowded))?;
         let timeout = deadline.saturating_duration_since(runtime::now());
-        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let timeout_ms = millis(timeout);
         let (answer, wait) = oneshot::channel();
         let request = Bytes::from(encoded);
         let outgoing =
             Outgoing { leader, request, timeout_ms, owed: Owed { answer, _place: place } };
         // It has room for all places, so this fails only when the node stops.
-        self.queue.try_send(outgoing).map_err(|_| Failed::NotProposed {
-            reason: NotProposed::Stopping,
-            message: "this node is stopping".to_owned(),
-        })?;
+        self.queue
+            .try_send(outgoing)
+            .map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
         wait.await.unwrap_or_else(|_| Err(Failed::Unknown("the node stopped".to_owned())))
     }
 }
 
 /// An open stream with what it owes.
-struct Link {
+struct OpenStream {
     leader: u64,
     requests: mpsc::Sender<peer::ForwardRequest>,
     answers: ForwardStream,
@@ -96,28 +95,28 @@ struct Link {
 }
 
 async fn run(peers: Peers, mut queue: mpsc::Receiver<Outgoing>) {
-    let mut link: Option<Link> = None;
+    let mut stream: Option<OpenStream> = None;
     let mut next_id = 0_u64;
     loop {
-        let step = match &mut link {
+        let step = match &mut stream {
             None => Step::Send(queue.recv().await),
-            Some(link) => runtime::select! {
+            Some(stream) => runtime::select! {
                 outgoing = queue.recv() => Step::Send(outgoing),
-                answer = link.answers.next() => Step::Answer(answer),
+                answer = stream.answers.next() => Step::Answer(answer),
             },
         };
         match step {
             Step::Send(None) => return,
             Step::Send(Some(outgoing)) => {
                 next_id += 1;
-                send(&peers, &mut link, next_id, outgoing).await;
+                send(&peers, &mut stream, next_id, outgoing).await;
             }
             Step::Answer(Ok(response)) => {
-                let open = link.as_mut().expect("an answer comes from an open link");
+                let open = stream.as_mut().expect("an answer comes from an open stream");
                 deliver(open, response);
             }
             Step::Answer(Err(error)) => {
-                let open = link.take().expect("an answer comes from an open link");
+                let open = stream.take().expect("an answer comes from an open stream");
                 break_off(open, &error.to_string());
             }
         }
@@ -129,17 +128,17 @@ enum Step {
     Answer(Result<peer::ForwardResponse, PeerError>),
 }
 
-async fn send(peers: &Peers, link: &mut Option<Link>, id: u64, outgoing: Outgoing) {
+async fn send(peers: &Peers, stream: &mut Option<OpenStream>, id: u64, outgoing: Outgoing) {
     // Whoever has gone has perhaps found another leader; nobody is to wait for the one it asked for.
     if outgoing.owed.answer.is_closed() {
         return;
     }
-    if let Some(old) = link.take_if(|open| open.leader != outgoing.leader) {
+    if let Some(old) = stream.take_if(|open| open.leader != outgoing.leader) {
         break_off(old, "the leader has changed");
     }
-    if link.is_none() {
+    if stream.is_none() {
         match open(peers, outgoing.leader).await {
-            Ok(opened) => *link = Some(opened),
+            Ok(opened) => *stream = Some(opened),
             Err(message) => {
                 let failed = Failed::NotProposed { reason: NotProposed::NotLeader, message };
                 // Nobody waits any more: nothing was sent.
@@ -148,26 +147,26 @@ async fn send(peers: &Peers, link: &mut Option<Link>, id: u64, outgoing: Outgoin
             }
         }
     }
-    let open = link.as_mut().expect("it was opened above");
+    let open = stream.as_mut().expect("it was opened above");
     let Outgoing { request, timeout_ms, owed, .. } = outgoing;
     open.owed.insert(id, owed);
     let request = peer::ForwardRequest { id, request, timeout_ms };
     if open.requests.send(request).await.is_err() {
-        let broken = link.take().expect("it was open above");
+        let broken = stream.take().expect("it was open above");
         break_off(broken, "the stream to the leader broke");
     }
 }
 
-async fn open(peers: &Peers, leader: u64) -> Result<Link, String> {
+async fn open(peers: &Peers, leader: u64) -> Result<OpenStream, String> {
     let (requests, on_stream) = mpsc::channel(ON_STREAM_MAX);
     let deadline = peers.roster().distances.deadline(leader, OPEN_MAX, DIAL_TRIPS + 1);
     let answers =
         peers.forward(leader, on_stream, deadline).await.map_err(|error| error.to_string())?;
-    Ok(Link { leader, requests, answers, owed: BTreeMap::new() })
+    Ok(OpenStream { leader, requests, answers, owed: BTreeMap::new() })
 }
 
-fn deliver(link: &mut Link, response: peer::ForwardResponse) {
-    let Some(owed) = link.owed.remove(&response.id) else { return };
+fn deliver(stream: &mut OpenStream, response: peer::ForwardResponse) {
+    let Some(owed) = stream.owed.remove(&response.id) else { return };
     // Nobody waits any more: the outcome stays stored for a retry.
     let _ = owed.answer.send(attempt(response.outcome));
 }
@@ -185,8 +184,8 @@ fn attempt(outcome: Option<Outcome>) -> Attempt {
     }
 }
 
-fn break_off(link: Link, cause: &str) {
-    for owed in link.owed.into_values() {
+fn break_off(stream: OpenStream, cause: &str) {
+    for owed in stream.owed.into_values() {
         // Nobody waits any more: the caller knows that the outcome is open.
         let _ = owed.answer.send(Err(Failed::Unknown(cause.to_owned())));
     }

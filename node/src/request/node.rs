@@ -21,12 +21,12 @@ use super::quota::Quota;
 use super::read::{ReadFailed, Reads};
 use crate::config::Config;
 use crate::monitoring::alarm::Alarms;
+use crate::raft::Raft;
 use crate::raft::network::Peers;
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::replication::inbox::Inbox;
 use crate::raft::roster::reports::Reports;
 use crate::raft::storage::machine::{Applied, applied_index};
-use crate::raft::types::Raft;
 use crate::runtime::{self, Instant, Pace, watch};
 use crate::store::{DataDir, LogStore, StateStore};
 
@@ -83,6 +83,11 @@ impl Node {
 
     pub(crate) fn attachable_leases() -> Arc<Semaphore> {
         Arc::new(Semaphore::new(ATTACHED_MAX))
+    }
+
+    /// Whether this node is the leader, and ready for calls.
+    pub(crate) fn is_leader(&self) -> bool {
+        matches!(self.lead.borrow().leader, Leader::Me(_))
     }
 
     /// Makes the node stop, saying why; the first reason stands.
@@ -233,18 +238,16 @@ impl Node {
         lead: &mut watch::Receiver<Lead>,
         deadline: Instant,
     ) -> Attempt {
-        let not_proposed = |reason, message: String| Err(Failed::NotProposed { reason, message });
-        let _place = match self.held.take(request.encoded_len_hint()) {
-            Ok(place) => place,
-            Err(crowded) => return not_proposed(NotProposed::Overloaded, crowded.to_string()),
-        };
+        let place = self.held.take(request.encoded_len_hint());
+        let _place =
+            place.map_err(|crowded| Failed::not_proposed(NotProposed::Overloaded, crowded))?;
         let margin = RETRY_PAUSE.min(deadline.saturating_duration_since(runtime::now()) / 2);
-        match runtime::until(deadline - margin, lead.changed()).await {
-            Some(Err(_)) => not_proposed(NotProposed::Stopping, "this node is stopping".to_owned()),
+        Err(match runtime::until(deadline - margin, lead.changed()).await {
+            Some(Err(_)) => Failed::not_proposed(NotProposed::Stopping, "this node is stopping"),
             Some(Ok(())) | None => {
-                not_proposed(NotProposed::NotLeader, "there is no leader".to_owned())
+                Failed::not_proposed(NotProposed::NotLeader, "there is no leader")
             }
-        }
+        })
     }
 }
 
@@ -274,19 +277,19 @@ impl Node {
         let decode = move || Request::decode(&bytes);
         let decoded = if is_large { runtime::blocking(decode).await } else { decode() };
         let attempt = match decoded {
-            Ok(decoded) if matches!(self.lead.borrow().leader, Leader::Me(_)) => {
+            Ok(decoded) if self.is_leader() => {
                 let proposed = self.proposer.propose(decoded);
                 let unknown = || Err(Failed::Unknown("no answer before the deadline".to_owned()));
                 runtime::until(deadline, proposed).await.unwrap_or_else(unknown)
             }
-            Ok(_) => Err(Failed::NotProposed {
-                reason: NotProposed::NotLeader,
-                message: format!("n{} is not the leader", self.peers.own().node_id),
-            }),
-            Err(error) => Err(Failed::NotProposed {
-                reason: NotProposed::Overloaded,
-                message: format!("decode the forwarded request: {error}"),
-            }),
+            Ok(_) => Err(Failed::not_proposed(
+                NotProposed::NotLeader,
+                format!("n{} is not the leader", self.peers.own().node_id),
+            )),
+            Err(error) => Err(Failed::not_proposed(
+                NotProposed::Overloaded,
+                format!("decode the forwarded request: {error}"),
+            )),
         };
         if attempt.is_ok() {
             // Who has written there may read there next.

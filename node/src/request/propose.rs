@@ -23,13 +23,14 @@ use openraft::impls::ProgressResponder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::admission::{AdmissionQueue, Limits, Place};
-use super::contention::Turns;
+use super::contention::Contention;
 use super::leadership::{Epoch, Lead, Leader};
 use super::quota::{Admitted, Demand, NoRoom, Quota};
 use super::read::Reads;
+use crate::raft::Raft;
 use crate::raft::storage::machine::Applied;
-use crate::raft::types::{Batch, Raft};
-use crate::runtime::{self, watch};
+use crate::raft::types::Batch;
+use crate::runtime::{self, locked, watch};
 use crate::store::sync;
 
 /// How many requests wait for the proposer at most; one more is refused as overloaded. Enough for
@@ -46,6 +47,12 @@ pub(crate) enum Failed {
     NotProposed { reason: NotProposed, message: String },
     /// It may have been proposed; only the same seq can find out.
     Unknown(String),
+}
+
+impl Failed {
+    pub(super) fn not_proposed(reason: NotProposed, message: impl ToString) -> Failed {
+        Failed::NotProposed { reason, message: message.to_string() }
+    }
 }
 
 /// Why a request was not proposed.
@@ -84,7 +91,7 @@ pub(crate) struct Proposer {
     queue: mpsc::Sender<Pending>,
     pub(crate) admission: AdmissionQueue,
     pub(crate) counters: Arc<Counters>,
-    turns: Turns,
+    contention: Contention,
 }
 
 struct Pending {
@@ -116,26 +123,32 @@ impl Proposer {
             reads: reads.clone(),
             quota: Arc::clone(quota),
             requeue: queue.downgrade(),
-            on_their_way: Arc::default(),
+            keys_in_flight: Arc::default(),
             in_flight: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
             counters: Arc::clone(&counters),
         };
         tasks.spawn(worker.run(waiting));
-        Proposer { queue, admission: AdmissionQueue::new(QUEUE), counters, turns: Turns::default() }
+        Proposer {
+            queue,
+            admission: AdmissionQueue::new(QUEUE),
+            counters,
+            contention: Contention::default(),
+        }
     }
 
     /// Proposes a request on this node, which leads, and waits for its answer.
     pub(crate) async fn propose(&self, request: Request) -> Attempt {
         let (answer, wait) = oneshot::channel();
         let place = self.admission.take(request.encoded_len_hint());
-        let place = place.map_err(|crowded| not_proposed(NotProposed::Overloaded, &crowded))?;
+        let place =
+            place.map_err(|crowded| Failed::not_proposed(NotProposed::Overloaded, crowded))?;
         let entries_before = self.counters.entries.load(Ordering::Relaxed);
-        let turn = self.turns.take(&request).await;
+        let turn = self.contention.take(&request).await;
         let pending =
             Pending { request, _place: place, entries_before, through_log: false, answer };
         // It has room for all places, so this fails only when the node stops.
         let sent = self.queue.try_send(pending);
-        sent.map_err(|_| not_proposed(NotProposed::Stopping, &"this node is stopping"))?;
+        sent.map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
         let attempt =
             wait.await.unwrap_or_else(|_| Err(Failed::Unknown("the node stopped".to_owned())));
         match (&attempt, turn) {
@@ -160,7 +173,7 @@ impl Proposer {
     }
 }
 
-type KeysOnTheirWay = Arc<Mutex<HashMap<Vec<u8>, usize>>>;
+type KeysInFlight = Arc<Mutex<HashMap<Vec<u8>, usize>>>;
 
 struct Worker {
     raft: Raft,
@@ -169,7 +182,7 @@ struct Worker {
     reads: Reads,
     quota: Arc<Quota>,
     requeue: mpsc::WeakSender<Pending>,
-    on_their_way: KeysOnTheirWay,
+    keys_in_flight: KeysInFlight,
     in_flight: Arc<Semaphore>,
     counters: Arc<Counters>,
 }
@@ -231,7 +244,7 @@ impl Worker {
         // A quorum has followed this leader since the request came, and what it relies on was not on its way before
         // the state was looked at.
         let is_confirmed = self.counters.committed.load(Ordering::Relaxed) > pending.entries_before
-            && is_quiet(&self.on_their_way, &pending.request);
+            && is_quiet(&self.keys_in_flight, &pending.request);
         let state = self.applied.state();
         match state.admit(&mut pending.request) {
             Admission::Refuse(refusal) => self.answer(pending.answer, Err(refusal)),
@@ -249,13 +262,13 @@ impl Worker {
                 match self.quota.admit(demand, || self.applied.state().bytes()) {
                     Ok(admitted) => open.admitted.push(admitted),
                     Err(no_room) => {
-                        let failed = not_proposed(NotProposed::NoRoom(no_room), &no_room);
+                        let failed = Failed::not_proposed(NotProposed::NoRoom(no_room), no_room);
                         return fail_all(vec![pending.answer], &failed);
                     }
                 }
                 let touched = pending.request.touches();
                 if !touched.is_empty() {
-                    let mut keys = lock(&self.on_their_way);
+                    let mut keys = locked(&self.keys_in_flight);
                     for key in &touched {
                         *keys.entry(key.clone()).or_default() += 1;
                     }
@@ -283,11 +296,11 @@ impl Worker {
     fn answer_behind_barrier(&self, mut pending: Pending) {
         let reads = self.reads.clone();
         let applied = Arc::clone(&self.applied);
-        let on_their_way = Arc::clone(&self.on_their_way);
+        let keys_in_flight = Arc::clone(&self.keys_in_flight);
         let requeue = self.requeue.clone();
         runtime::spawn(async move {
             if reads.barrier_here().await
-                && is_quiet(&on_their_way, &pending.request)
+                && is_quiet(&keys_in_flight, &pending.request)
                 && let Admission::Answer(response) = applied.state().admit(&mut pending.request)
             {
                 // Nobody waits any more: nothing was written.
@@ -310,14 +323,14 @@ impl Worker {
         let bytes = match entry.encode() {
             Ok(bytes) => Bytes::from(bytes),
             Err(error) => {
-                fail_all(answers, &not_proposed(NotProposed::Overloaded, &error));
-                forget(&self.on_their_way, keys);
+                fail_all(answers, &Failed::not_proposed(NotProposed::Overloaded, error));
+                forget(&self.keys_in_flight, keys);
                 return;
             }
         };
         let (responder, outcome) = ProgressResponder::complete_only();
         let sent = self.raft.write(Batch(bytes)).with_leader(epoch.term).responder(responder).await;
-        let on_their_way = Arc::clone(&self.on_their_way);
+        let keys_in_flight = Arc::clone(&self.keys_in_flight);
         let counters = Arc::clone(&self.counters);
         runtime::spawn(async move {
             let outcome = match sent {
@@ -327,7 +340,7 @@ impl Worker {
                 Err(fatal) => Err(Failed::Unknown(fatal.to_string())),
             };
             drop((permit, admitted));
-            forget(&on_their_way, keys);
+            forget(&keys_in_flight, keys);
             let replies = outcome.and_then(|result| {
                 result.map(|response| response.data.0).map_err(|error| failed(&error))
             });
@@ -357,7 +370,7 @@ fn acknowledge(answers: Vec<oneshot::Sender<Attempt>>, replies: Vec<Response>) {
 fn failed(error: &ClientWriteError<crate::raft::types::TypeConfig>) -> Failed {
     match error {
         ClientWriteError::ForwardToLeader(_) => {
-            not_proposed(NotProposed::NotLeader, &"this node is no longer the leader")
+            Failed::not_proposed(NotProposed::NotLeader, "this node is no longer the leader")
         }
         ClientWriteError::LogEntryDiscarded(_)
         | ClientWriteError::ChangeMembershipError(_)
@@ -365,13 +378,9 @@ fn failed(error: &ClientWriteError<crate::raft::types::TypeConfig>) -> Failed {
     }
 }
 
-fn not_proposed(reason: NotProposed, message: &dyn std::fmt::Display) -> Failed {
-    Failed::NotProposed { reason, message: message.to_string() }
-}
-
 /// Turns away everything that waits: this node does not lead.
 fn reject_all(first: Pending, queue: &mut mpsc::Receiver<Pending>) {
-    let failed = not_proposed(NotProposed::NotLeader, &"this node is not the leader");
+    let failed = Failed::not_proposed(NotProposed::NotLeader, "this node is not the leader");
     let mut rejected = vec![first.answer];
     while let Ok(pending) = queue.try_recv() {
         rejected.push(pending.answer);
@@ -387,14 +396,14 @@ fn fail_all(answers: Vec<oneshot::Sender<Attempt>>, failed: &Failed) {
 }
 
 /// Whether no write is on its way that an answer without an entry relies on.
-fn is_quiet(on_their_way: &KeysOnTheirWay, request: &Request) -> bool {
-    let on_their_way = lock(on_their_way);
+fn is_quiet(keys_in_flight: &KeysInFlight, request: &Request) -> bool {
+    let keys_in_flight = locked(keys_in_flight);
     let relies_on = request.relies_on();
-    relies_on.is_some_and(|keys| !keys.iter().any(|key| on_their_way.contains_key(key)))
+    relies_on.is_some_and(|keys| !keys.iter().any(|key| keys_in_flight.contains_key(key)))
 }
 
-fn forget(on_their_way: &KeysOnTheirWay, keys: Vec<Vec<u8>>) {
-    let mut counts = lock(on_their_way);
+fn forget(keys_in_flight: &KeysInFlight, keys: Vec<Vec<u8>>) {
+    let mut counts = locked(keys_in_flight);
     for key in keys {
         if let Some(count) = counts.get_mut(&key) {
             *count -= 1;
@@ -403,8 +412,4 @@ fn forget(on_their_way: &KeysOnTheirWay, keys: Vec<Vec<u8>>) {
             }
         }
     }
-}
-
-fn lock(keys: &KeysOnTheirWay) -> std::sync::MutexGuard<'_, HashMap<Vec<u8>, usize>> {
-    keys.lock().expect("no code panics while it holds this lock")
 }

@@ -18,10 +18,10 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::leadership::{Lead, Leader};
+use crate::raft::Raft;
 use crate::raft::network::Peers;
 use crate::raft::roster::Roster;
 use crate::raft::storage::machine::Applied;
-use crate::raft::types::Raft;
 use crate::runtime::{self, Instant, watch};
 
 /// How many reads wait at most; one more is refused as overloaded.

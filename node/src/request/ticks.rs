@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::leadership::{Epoch, Lead, Leader};
 use super::propose::Proposer;
+use crate::raft::Raft;
 use crate::raft::storage::machine::Applied;
-use crate::raft::types::Raft;
 use crate::runtime::{self, watch};
 
 /// The longest time without an entry while a lease exists.

@@ -6,6 +6,7 @@
 //! they need no runtime. `watch` comes from here: tokio's wakes its receivers in a random order.
 
 use std::future::Future;
+use std::sync::{Mutex, MutexGuard};
 
 mod pace;
 pub mod process;
@@ -21,22 +22,27 @@ pub(crate) use real::*;
 /// The runtime that consensus runs on.
 pub(crate) type Runtime = pace::Paced;
 
+/// Locks a mutex for a short section, which neither waits nor panics.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
+}
+
 /// The long-lived tasks of one node: each is aborted when the owner is dropped, so that none
 /// outlives its node.
 #[derive(Default)]
 pub(crate) struct Tasks {
-    handles: std::sync::Mutex<Vec<JoinHandle<()>>>,
+    handles: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Tasks {
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         let handle = spawn(future);
-        self.handles.lock().expect("no task panics while it registers").push(handle);
+        locked(&self.handles).push(handle);
     }
 
     /// Stops every task; each ends at its next await.
     pub(crate) fn abort(&self) {
-        for handle in self.handles.lock().expect("no task panics while it registers").drain(..) {
+        for handle in locked(&self.handles).drain(..) {
             handle.abort();
         }
     }

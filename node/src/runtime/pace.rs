@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant as _, OptionalSend};
 
-use super::{Base, Instant, now, watch};
+use super::{Base, Instant, locked, now, watch};
 
 type RaftInstant = <Base as AsyncRuntime>::Instant;
 
@@ -88,11 +88,11 @@ impl Pace {
     }
 
     pub(crate) fn sent(&self) {
-        self.last().sent = Some(now());
+        locked(&self.last).sent = Some(now());
     }
 
     pub(crate) fn heard(&self) {
-        self.last().heard = Some(now());
+        locked(&self.last).heard = Some(now());
     }
 
     /// Notes who leads in a term, as its own appends say.
@@ -128,12 +128,12 @@ impl Pace {
 
     /// How long ago a leader was heard; none if that was never.
     pub(crate) fn silence(&self) -> Option<Duration> {
-        self.last().heard.map(|heard| heard.elapsed())
+        locked(&self.last).heard.map(|heard| heard.elapsed())
     }
 
     /// For how long from `now` on it is certain that no timer is due.
     fn quiet_for(&self, now: Instant) -> Duration {
-        let last = self.last();
+        let last = locked(&self.last);
         let since = |at: Instant| now.saturating_duration_since(at);
         let until_heartbeat = last.sent.map(|sent| match since(sent) {
             early if early < self.heartbeat => self.heartbeat + FINEST - early,
@@ -145,10 +145,6 @@ impl Pace {
         let longest = self.election_min.min(3 * self.heartbeat);
         let until_election = last.heard.map(|heard| longest.saturating_sub(since(heard)));
         until_heartbeat.max(until_election).unwrap_or_default()
-    }
-
-    fn last(&self) -> std::sync::MutexGuard<'_, Last> {
-        self.last.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -246,7 +242,7 @@ mod tests {
         let pace = pace();
         let begin = now();
         assert_eq!(pace.quiet_for(begin), ms(0), "nothing was heard");
-        pace.last().heard = Some(begin);
+        locked(&pace.last).heard = Some(begin);
         assert_eq!(pace.quiet_for(begin + ms(40)), ms(110));
         assert_eq!(pace.quiet_for(begin + ms(150)), ms(0));
         assert_eq!(pace.quiet_for(begin + ms(500)), ms(0), "its leader is silent");
@@ -256,7 +252,7 @@ mod tests {
     #[test]
     fn follower_with_long_timeouts_is_quiet_for_three_heartbeats_only() {
         let (pace, begin) = (Pace::new(ms(50), ms(20_000)), now());
-        pace.last().heard = Some(begin);
+        locked(&pace.last).heard = Some(begin);
         assert_eq!(pace.quiet_for(begin), ms(150));
     }
 
@@ -264,7 +260,7 @@ mod tests {
     fn leader_is_quiet_until_just_behind_its_next_heartbeat() {
         let pace = pace();
         let begin = now();
-        pace.last().sent = Some(begin);
+        locked(&pace.last).sent = Some(begin);
         assert_eq!(pace.quiet_for(begin + ms(20)), ms(31), "a tick that came too early");
         assert_eq!(pace.quiet_for(begin + ms(51)), ms(51), "the tick that sends the next one");
         assert_eq!(pace.quiet_for(begin + ms(99)), ms(51));

@@ -7,7 +7,7 @@ use std::fmt::Display;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// Each refusal is logged once in this time.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -24,7 +24,7 @@ pub(crate) fn act(what: impl Display) {
 /// Logs that a caller was refused.
 pub(crate) fn refused(who: impl Display, why: impl Display) {
     let line = format!("refused {who}: {why}");
-    let mut refusals = REFUSALS.lock().expect("no code panics while it holds this lock");
+    let mut refusals = locked(&REFUSALS);
     if refusals.is_news(&line, runtime::now()) {
         tracing::warn!("audit: {line}");
     }

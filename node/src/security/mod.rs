@@ -14,7 +14,7 @@ mod verifier;
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use holdfast_machine::trust::Authority;
 use rustls::client::Resumption;
@@ -22,6 +22,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::config::Config;
+use crate::runtime::locked;
 use crate::store::{DataDir, DirError, Network, TrustFile};
 use verifier::{OfCalled, OfCaller};
 
@@ -69,7 +70,7 @@ impl Security {
 
     /// What this node is allowed to do.
     pub(crate) fn network(&self) -> Network {
-        self.present().trust.network
+        locked(&self.present).trust.network
     }
 
     /// What it does: an unprotected node on loopback is no less safe than any other there.
@@ -88,13 +89,13 @@ impl Security {
 
     /// Reads or changes the content of TRUST, in memory.
     pub(crate) fn trust<T>(&self, with: impl FnOnce(&mut TrustFile) -> T) -> T {
-        with(&mut self.present().trust)
+        with(&mut locked(&self.present).trust)
     }
 
     /// Makes changes durable. Blocks for the disk if there are any.
     pub(crate) fn save(&self, dir: &DataDir) -> Result<(), DirError> {
-        let mut saved = self.saved.lock().expect("no code panics while it holds this lock");
-        let trust = self.present().trust.clone();
+        let mut saved = locked(&self.saved);
+        let trust = locked(&self.present).trust.clone();
         if saved.as_ref() != Some(&trust) {
             dir.write_trust(&trust)?;
             *saved = Some(trust);
@@ -109,7 +110,7 @@ impl Security {
         config: &Config,
         authority: Authority,
     ) -> io::Result<()> {
-        let mut present = self.present();
+        let mut present = locked(&self.present);
         if present.authority.as_ref().is_none_or(|(id, ca)| (*id, ca) != (node_id, &authority)) {
             present.certificate = Arc::new(certificates::signed(
                 &present.trust.key,
@@ -124,7 +125,7 @@ impl Security {
 
     /// Whether clients can verify this node. A new one cannot be verified until it has received the CA.
     pub(crate) fn is_certified(&self) -> bool {
-        self.present().authority.is_some()
+        locked(&self.present).authority.is_some()
     }
 
     /// The settings for accepting a connection.
@@ -151,11 +152,7 @@ impl Security {
     }
 
     fn certificate(&self) -> Arc<SingleCertAndKey> {
-        Arc::new(Arc::clone(&self.present().certificate).into())
-    }
-
-    fn present(&self) -> MutexGuard<'_, Present> {
-        self.present.lock().expect("no code panics while it holds this lock")
+        Arc::new(Arc::clone(&locked(&self.present).certificate).into())
     }
 }
 

@@ -51,23 +51,15 @@ pub(super) type Incoming = BoxStream<'static, io::Result<Connection>>;
 /// Connections of clients, as many as the descriptor limit of this process allows.
 pub(super) fn clients(listener: TcpListener, handshakes: Handshakes) -> Incoming {
     let help = "raise the limit of open files (LimitNOFILE= in the unit, or ulimit -n)";
-    incoming(
-        listener,
-        Limit::new("client", clients_max(descriptors()), help),
-        handshakes,
-        Port::Client,
-    )
+    let limit = Limit::new("client", clients_max(descriptors()), help);
+    incoming(listener, limit, handshakes, Port::Client)
 }
 
 /// Connections of other nodes.
 pub(super) fn peers(listener: TcpListener, handshakes: Handshakes) -> Incoming {
     let help = "find out who else connects to the peer port";
-    incoming(
-        listener,
-        Limit::new("peer", PEERS_MAX.min(descriptors() / 4), help),
-        handshakes,
-        Port::Peer,
-    )
+    let limit = Limit::new("peer", PEERS_MAX.min(descriptors() / 4), help);
+    incoming(listener, limit, handshakes, Port::Peer)
 }
 
 /// How many descriptors this process may have open.
@@ -89,7 +81,7 @@ fn incoming(listener: TcpListener, limit: Limit, handshakes: Handshakes, port: P
     });
     let opening = accepted
         .map(move |(stream, place)| Connection::open(stream, place, handshakes.clone(), port));
-    // The gate limits their number.
+    // `Limit` bounds their number.
     opening.buffer_unordered(usize::MAX).filter_map(std::future::ready).map(Ok).boxed()
 }
 

@@ -12,13 +12,12 @@ use holdfast_machine::trust::{self, Authority, Command, Credential, FIRST_ADMIN,
 use holdfast_proto::secrets::{CredentialFile, JoinLine};
 use openraft::async_runtime::WatchReceiver as _;
 use tonic::Code;
-use tonic::metadata::MetadataMap;
 
-use super::FORM_MAX;
+use super::found::FORM_MAX;
 use super::protection::OnFormed;
 use super::ready::Ready;
 use super::trust::{Failure, save, take_over};
-use crate::grpc::Calls;
+use crate::grpc::call::Call;
 use crate::request::node::Node;
 use crate::runtime;
 use crate::security::audit;
@@ -160,7 +159,7 @@ async fn add(
 /// Repeats a command until it has an outcome.
 async fn change(node: &Arc<Node>, command: Command) -> Result<(), String> {
     loop {
-        match Calls(Arc::clone(node)).change_trust(&MetadataMap::new(), command.clone()).await {
+        match Call::new(node).change_trust(command.clone()).await {
             Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
                 runtime::sleep(RETRY_PAUSE).await
             }

@@ -1,12 +1,11 @@
-//! Telling the cluster where this node is, for as long as it runs; `whereabouts` says when.
+//! Tells the cluster this node's address while the node runs; `tasks::announce` decides when.
 
 use std::time::Duration;
 
-use holdfast_proto::v1;
-
+use super::ServeError;
 use super::identity::Established;
 use super::join::{Asked, Asking};
-use super::{Endpoints, ServeError};
+use super::sockets::Endpoints;
 use crate::request::node::Node;
 use crate::runtime;
 use crate::tasks::announce;
@@ -23,7 +22,12 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
     loop {
         let news = match announce::news(node, &endpoints.client, &endpoints.peer).await {
             Ok(news) => news,
-            Err(unfit) => return refused(node, unfit),
+            Err(unfit) => {
+                if let Unfit::Forgot(lost) = &unfit {
+                    node.has_forgotten(lost.clone());
+                }
+                return ServeError::unfit(&unfit);
+            }
         };
         if warn_at.take_if(|at| *at <= runtime::now()).is_some()
             && node.peers.roster().members().is_empty()
@@ -34,13 +38,8 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
                 endpoints.peer
             );
         }
-        let request = v1::JoinRequest {
-            node_id: identity.own.node_id,
-            incarnation: identity.own.incarnation,
-            client_endpoint: endpoints.client.clone(),
-            peer_endpoint: endpoints.peer.clone(),
-            learner_only: news.learner_only,
-        };
+        let mut request = endpoints.join_request(identity.own.node_id, identity.own.incarnation);
+        request.learner_only = news.learner_only;
         let mut told = identity.others.clone();
         told.extend(news.others);
         // A node that leads takes its own word.
@@ -51,18 +50,6 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
             }
             Err(Asked::Refused(error)) => return error,
             Ok(_) | Err(Asked::NoAnswer(_)) => {}
-        }
-    }
-}
-
-fn refused(node: &Node, unfit: Unfit) -> ServeError {
-    match unfit {
-        Unfit::Replaced(by) => ServeError::replaced(&by),
-        Unfit::Removed => ServeError::removed(),
-        Unfit::Copy(original) => ServeError::copy(&original),
-        Unfit::Forgot(lost) => {
-            node.has_forgotten(lost.clone());
-            ServeError::outdated(&lost)
         }
     }
 }

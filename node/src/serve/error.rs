@@ -107,15 +107,24 @@ impl ServeError {
         match unusable {
             Unusable::Store(error) => error.into(),
             Unusable::Damaged(cause) => ServeError::damaged(&cause),
-            Unusable::Unfit(Unfit::Replaced(by)) => ServeError::replaced(&by),
-            Unusable::Unfit(Unfit::Removed) => ServeError::removed(),
-            Unusable::Unfit(Unfit::Copy(original)) => ServeError::copy(&original),
-            Unusable::Unfit(Unfit::Forgot(lost)) => {
-                if let Err(error) = dir.set_forgot(&lost) {
+            Unusable::Unfit(unfit) => {
+                if let Unfit::Forgot(lost) = &unfit
+                    && let Err(error) = dir.set_forgot(lost)
+                {
                     tracing::error!("cannot record that this directory has lost data: {error}");
                 }
-                ServeError::outdated(&lost)
+                ServeError::unfit(&unfit)
             }
+        }
+    }
+
+    /// Why a node may no longer take part in its cluster.
+    pub(super) fn unfit(unfit: &Unfit) -> ServeError {
+        match unfit {
+            Unfit::Replaced(by) => ServeError::replaced(by),
+            Unfit::Removed => ServeError::removed(),
+            Unfit::Copy(original) => ServeError::copy(original),
+            Unfit::Forgot(lost) => ServeError::outdated(lost),
         }
     }
 
@@ -147,7 +156,7 @@ impl ServeError {
         ServeError::new("outdated-directory", what, lost, help)
     }
 
-    pub(super) fn copy(original: &str) -> ServeError {
+    fn copy(original: &str) -> ServeError {
         let what = "this data directory is a copy of one that is in use";
         let cause = format!("the original is running at {original}");
         let help = "stop the original first, or join with an empty directory; never run a copy beside \
@@ -155,7 +164,7 @@ impl ServeError {
         ServeError::new("copied-directory", what, cause, help)
     }
 
-    pub(super) fn removed() -> ServeError {
+    fn removed() -> ServeError {
         let what = "this node was removed from its cluster";
         let cause = "the other nodes continue without it, and node ids are never reused";
         let help =

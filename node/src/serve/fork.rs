@@ -10,14 +10,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 
 use holdfast_machine::{LogPosition, State, Succession, objects};
 use uuid::Uuid;
 
 use super::ServeError;
 use crate::raft::codec;
-use crate::raft::storage::machine::snapshot_meta;
+use crate::raft::storage::machine::{install_state, load_state, snapshot_meta};
 use crate::raft::storage::replay::Replayed;
 use crate::raft::types::{LogId, Membership, Vote};
 use crate::request::node::Node;
@@ -96,8 +95,7 @@ fn found(
     log: &LogStore,
     start: &LogStart,
 ) -> io::Result<()> {
-    let state = if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) };
-    let mut state = state.map_err(damaged)?;
+    let mut state = load_state(rows).map_err(damaged)?;
     if state.header().applied.is_none_or(|at| at.term < fork.term) {
         let mut replayed = Replayed::new(state);
         replayed.apply_log(log, start)?;
@@ -108,9 +106,7 @@ fn found(
         }
         let vote = codec::encode(&Vote::new(fork.term, fork.founder));
         durable(|done| log.save_vote(vote.to_vec(), done))?;
-        let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
-        let index = state.header().applied.map_or(0, |at| at.index);
-        store.install(building, rows, state.header_row(), index)?;
+        install_state(store, building, &state)?;
     }
     let last = snapshot_meta(&state)?.last_log_id.expect("a successor has applied its membership");
     durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))

@@ -9,14 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_machine::State;
 
 use super::ServeError;
 use crate::raft::codec;
-use crate::raft::storage::machine::snapshot_meta;
+use crate::raft::storage::machine::{install_state, snapshot_meta};
 use crate::raft::types::{Member, Membership, Vote};
-use crate::store::{Building, DataDir, Identity, LogStore, Place, StateStore, durable};
+use crate::store::{Building, DataDir, Identity, LogStore, StateStore, durable};
+
+/// How long a new cluster of one node may take before clients are served all the same.
+pub(super) const FORM_MAX: Duration = Duration::from_secs(2);
 
 /// The first node of a new cluster, as [`form`] has written it down.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,13 +48,7 @@ pub fn form(data_dir: &Path, node_id: Option<u64>) -> Result<Formed, ServeError>
     }
     let cluster_id = uuid::Uuid::now_v7();
     let node_id = node_id.unwrap_or(1);
-    dir.write_founder(Identity {
-        format: 0,
-        cluster_id: Some(*cluster_id.as_bytes()),
-        node_id,
-        incarnation: super::identity::random(),
-        place: Place::default(),
-    })?;
+    dir.write_founder(Identity::new(Some(cluster_id.into_bytes()), node_id))?;
     Ok(Formed { cluster_id: cluster_id.to_string(), node_id, data_dir })
 }
 
@@ -78,8 +76,7 @@ pub(crate) fn install(
     log: &LogStore,
 ) -> io::Result<()> {
     let last = snapshot_meta(state)?.last_log_id.expect("a successor has applied its membership");
-    let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
-    store.install(building, rows, state.header_row(), last.index)?;
+    install_state(store, building, state)?;
     let vote = Vote::new(last.leader_id.term, node_id);
     durable(|done| log.save_vote(codec::encode(&vote).to_vec(), done))?;
     durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))?;
@@ -142,9 +139,7 @@ mod tests {
     fn a_node_that_waits_to_join_forms_nothing() {
         let temp = tempfile::tempdir().expect("a directory");
         let dir = DataDir::open(temp.path(), Arc::new(|_: &str| {})).expect("open");
-        let (place, incarnation) = (Place::default(), 7);
-        let pending = Identity { format: 0, cluster_id: None, node_id: 0, incarnation, place };
-        dir.write_identity(pending).expect("write");
+        dir.write_identity(Identity::new(None, 0)).expect("write");
         drop(dir);
         let error = form(temp.path(), None).expect_err("refused");
         assert_eq!(error.code(), "cluster-exists");

@@ -35,7 +35,7 @@ pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .with_state(Pages { node: Arc::clone(node), metrics: Arc::new(Metrics::new(node)) });
-    let routes = grpc::client_routes(node).into_axum_router();
+    let routes = grpc::routes::client_routes(node).into_axum_router();
     let identify = middleware::from_fn_with_state(Arc::clone(node), grpc::access::caller::identify);
     let pages = pages.merge(web::routes(node)).method_not_allowed_fallback(only_get);
     let routes = routes.merge(pages).fallback(nowhere).layer(identify);

@@ -10,10 +10,10 @@ use std::time::Duration;
 use holdfast_proto::secrets::JoinLine;
 
 use super::error::MOUNTED;
-use super::join::{Asked, Asking, Ticket};
-use super::{
-    Access, Endpoints, Protection, Ready, ServeError, fork, others, protection, reach, seed,
-};
+use super::join::{Asked, Asking, Newcomer, Ticket};
+use super::ready::Ready;
+use super::sockets::Endpoints;
+use super::{Access, Protection, ServeError, fork, others, protection, reach, seed};
 use crate::config::{Config, Start};
 use crate::grpc::peer::gate::{Gate, LISTEN};
 use crate::grpc::services::waiting::{Seed, Waiting};
@@ -23,7 +23,7 @@ use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::Security;
 use crate::store::boot_count::Fork;
-use crate::store::{DataDir, Identity, Place};
+use crate::store::{DataDir, Identity};
 
 /// Pause between tries to reach a cluster that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -59,7 +59,8 @@ impl Entry<'_> {
     /// Finds out who this node is, and writes it down before anybody hears of it.
     pub(super) async fn establish(&self, seed: Option<Seed>) -> Result<Established, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
-        let nonce = random();
+        // On the wire, 0 means that there is no nonce.
+        let nonce = rand::random::<u64>() | 1;
         let identity = match dir.identity() {
             Some(identity) => {
                 let is_moved = check_place(dir, config.moved)?;
@@ -72,7 +73,7 @@ impl Entry<'_> {
             None => {
                 // Refuses traces of an older life.
                 dir.check_place(false)?;
-                new_identity(config)
+                Identity::new(None, config.node_id.unwrap_or(0))
             }
         };
         gate.introduce(identity.incarnation, nonce);
@@ -131,9 +132,12 @@ impl Entry<'_> {
                 security.save(dir)?;
                 dir.write_identity(identity)?;
                 let dialer = &dialer(Arc::clone(security));
+                let request =
+                    endpoints.join_request(config.node_id.unwrap_or(0), identity.incarnation);
+                let newcomer = Newcomer { identity, request, ready: self.ready };
                 match self.waiting {
-                    Some(waiting) => seed::wait(self, waiting, dialer, identity).await?,
-                    None => self.join(dialer, identity, members).await?,
+                    Some(waiting) => seed::wait(newcomer, waiting, dialer).await?,
+                    None => self.join(dialer, newcomer, members).await?,
                 }
             }
         };
@@ -149,7 +153,7 @@ impl Entry<'_> {
     async fn join(
         &self,
         dialer: &Dialer,
-        pending: Identity,
+        newcomer: Newcomer<'_>,
         members: &[String],
     ) -> Result<Identity, ServeError> {
         let ticket = self.line().map(|line| Ticket { ca_hash: line.ca_hash, secret: &line.secret });
@@ -164,7 +168,7 @@ impl Entry<'_> {
                 Ok(cause)
             }
         };
-        asking.join_first(self, pending, members, RETRY_PAUSE, explain).await
+        asking.join_first(newcomer, members, RETRY_PAUSE, explain).await
     }
 
     /// Whether the join line and the members belong to this directory's cluster.
@@ -255,21 +259,6 @@ async fn found(identity: Identity, config: &Config, gate: &Gate) -> Result<Ident
         node_id: config.node_id.unwrap_or(1),
         ..identity
     })
-}
-
-pub(super) fn random() -> u64 {
-    // Never 0, which means "none" on the wire.
-    rand::random::<u64>() | 1
-}
-
-fn new_identity(config: &Config) -> Identity {
-    Identity {
-        format: 0,
-        cluster_id: None,
-        node_id: config.node_id.unwrap_or(0),
-        incarnation: random(),
-        place: Place::default(),
-    }
 }
 
 fn check_node_id(config: &Config, identity: &Identity) -> Result<(), ServeError> {

@@ -11,10 +11,10 @@ use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
 use super::error::MOUNTED;
-use super::identity::Entry;
+use super::ready::Ready;
 use super::{ServeError, protection};
 use crate::grpc::access::own_cluster;
-use crate::grpc::peer::join;
+use crate::grpc::services::join;
 use crate::raft::network::{Dialer, Expected};
 use crate::raft::roster::Roster;
 use crate::runtime;
@@ -45,6 +45,14 @@ pub(super) struct Ticket<'a> {
     pub(super) secret: &'a Token,
 }
 
+/// A node that has no cluster yet.
+pub(super) struct Newcomer<'a> {
+    pub(super) identity: Identity,
+    pub(super) request: v1::JoinRequest,
+    /// Told as soon as the node has to wait.
+    pub(super) ready: &'a Ready,
+}
+
 /// Why nobody took this node in.
 pub(super) enum Asked {
     /// For good.
@@ -57,20 +65,11 @@ impl Asking<'_> {
     /// Asks until a cluster takes this node in, or `explain` fails instead of saying why it waits.
     pub(super) async fn join_first(
         &self,
-        entry: &Entry<'_>,
-        identity: Identity,
+        Newcomer { identity, request, ready }: Newcomer<'_>,
         members: &[String],
         pause: Duration,
         mut explain: impl FnMut(Asked) -> Result<String, ServeError>,
     ) -> Result<Identity, ServeError> {
-        let Entry { config, endpoints, ready, .. } = *entry;
-        let request = v1::JoinRequest {
-            node_id: config.node_id.unwrap_or(0),
-            incarnation: identity.incarnation,
-            client_endpoint: endpoints.client.clone(),
-            peer_endpoint: endpoints.peer.clone(),
-            learner_only: false,
-        };
         let mut told = String::new();
         let (mut say_again, mut silence) = (runtime::now(), SAY_AGAIN_FIRST);
         loop {

@@ -24,15 +24,13 @@ mod reach;
 mod ready;
 mod seed;
 mod servers;
+mod sockets;
 mod trust;
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::net::TcpListener;
 
 pub(crate) use error::RECOVERED_AS;
 pub use error::ServeError;
@@ -42,13 +40,13 @@ pub use protection::{Access, Protection};
 pub use reach::own_ip;
 use ready::Ready;
 use servers::Servers;
+use sockets::{Endpoints, Sockets};
 
 use crate::assemble::{Parts, assemble};
 use crate::config::Config;
 use crate::grpc::peer::gate::Gate;
 use crate::raft::network::{Dialer, Peers};
 use crate::raft::roster::{Roster, Trust};
-use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::runtime;
 use crate::runtime::watch;
@@ -56,8 +54,6 @@ use crate::store::{DataDir, sync};
 use crate::tasks::disk_watch;
 use crate::tasks::health::timeline::Timeline;
 
-/// How long a new cluster of one node may take before clients are served all the same.
-const FORM_MAX: Duration = Duration::from_secs(2);
 /// How long one attempt to hand over the lead may take between near nodes. Consensus gives up after the
 /// shortest election time-out (150 ms) and does not try again by itself.
 const HAND_OVER_MAX: Duration = Duration::from_millis(300);
@@ -136,15 +132,16 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     tracing::info!("n{id} of cluster {cluster} serves clients at {client} and peers at {peer}");
     if identity.forms.is_some() {
         // The first sessions of a new cluster are to have numbers that no other cluster has.
-        node.reach_newest_level(runtime::now() + FORM_MAX).await;
+        node.reach_newest_level(runtime::now() + found::FORM_MAX).await;
         found::begun(&node.dir);
     }
     node.tasks.spawn(admin::run(Arc::clone(node), client.clone(), access.on_formed, ready));
     node.tasks.spawn(trust::follow(Arc::clone(node), servers.links.clone()));
     servers.serve_clients(node);
+    let stops = async { stopped_for.wait_for(Option::is_some).await.ok()?.clone() };
     let cause = tokio::select! {
         () = &mut stop => None,
-        text = wait_for_cause(&mut stopped_for) => Some(ServeError::stopped(node, &text)),
+        Some(text) = stops => Some(ServeError::stopped(node, &text)),
         error = announce::run(node, &identity, &endpoints) => {
             // No leader will answer this node again, so the calls that it holds are not waited for.
             servers.abandon_clients();
@@ -171,47 +168,6 @@ fn open(config: &Config, on_fault: watch::Sender<Option<String>>) -> Result<Data
         return Err(ServeError::outdated(&lost));
     }
     Ok(dir)
-}
-
-async fn wait_for_cause(stopped_for: &mut watch::Receiver<Option<String>>) -> String {
-    loop {
-        if let Some(text) = stopped_for.borrow_and_update().clone() {
-            return text;
-        }
-        if stopped_for.changed().await.is_err() {
-            // The sender lives in the node, which lives in the caller.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-/// Both listening sockets.
-struct Sockets {
-    client: TcpListener,
-    peer: TcpListener,
-}
-
-/// Where others reach this node, host:port.
-#[derive(Clone)]
-struct Endpoints {
-    client: String,
-    peer: String,
-}
-
-impl Sockets {
-    async fn bind(config: &Config) -> Result<Sockets, ServeError> {
-        Ok(Sockets { client: bind(config.client_addr).await?, peer: bind(config.peer_addr).await? })
-    }
-
-    fn endpoints(&self, config: &Config) -> Result<Endpoints, ServeError> {
-        let client = self.client.local_addr().map_err(ServeError::socket)?;
-        let peer = self.peer.local_addr().map_err(ServeError::socket)?;
-        Ok(Endpoints { client: config.client_endpoint(client), peer: config.peer_endpoint(peer) })
-    }
-}
-
-async fn bind(addr: SocketAddr) -> Result<TcpListener, ServeError> {
-    TcpListener::bind(addr).await.map_err(|error| ServeError::bind(addr, &error))
 }
 
 /// A node with everything it owns.
@@ -287,10 +243,9 @@ impl Running {
 
 /// Moves the lead away from this node, if others vote. While a leader tries, it serves nothing.
 async fn hand_over(node: &Node) {
-    let leads = || matches!(node.lead.borrow().leader, Leader::Me(_));
     let mut refused = None;
     for _ in 0..HAND_OVERS_MAX {
-        if !leads() || node.raft.voter_ids().count() == 1 {
+        if !node.is_leader() || node.raft.voter_ids().count() == 1 {
             return;
         }
         refused = node.move_lead(None, node.hand_over_deadline(HAND_OVER_MAX)).await.err();

@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
+use super::ServeError;
 use super::identity::Established;
-use super::{Endpoints, ServeError};
+use super::sockets::Endpoints;
 use crate::config::{Config, PEER_PORT};
 use crate::raft::types::Member;
 use crate::runtime;

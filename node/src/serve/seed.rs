@@ -14,8 +14,7 @@ use holdfast_machine::{State, Succession};
 use holdfast_proto::secrets::{SeedFile, redacted, sha256};
 use holdfast_proto::tls;
 
-use super::identity::Entry;
-use super::join::{Asked, Asking, Ticket};
+use super::join::{Asked, Asking, Newcomer, Ticket};
 use super::{ServeError, found};
 use crate::config::{Config, Start, host_and_port};
 use crate::grpc::peer::gate::Gate;
@@ -66,16 +65,16 @@ pub(super) fn waiting(
 
 /// Waits until a cluster takes this node in, or an init makes it the founder.
 pub(super) async fn wait(
-    entry: &Entry<'_>,
+    newcomer: Newcomer<'_>,
     waiting: &Arc<Waiting>,
     dialer: &Dialer,
-    pending: Identity,
 ) -> Result<Identity, ServeError> {
     let Seed { ca_hash, secret, names, name, .. } = &waiting.seed;
     let others: Vec<String> = names.iter().filter(|other| *other != name).cloned().collect();
     let asking =
         Asking { dialer, ticket: Some(Ticket { ca_hash: *ca_hash, secret }), roster: None };
-    let joining = asking.join_first(entry, pending, &others, RETRY_PAUSE, |asked| {
+    let pending = newcomer.identity;
+    let joining = asking.join_first(newcomer, &others, RETRY_PAUSE, |asked| {
         let why = explain(asked);
         waiting.explain(&format!("waiting to join a cluster: {why}"));
         Ok(why)

@@ -50,7 +50,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Serves probes, and peers with whatever is behind the door.
+    /// Serves probes on the client port, and other nodes through the gate.
     pub(super) fn start(
         gate: &Gate,
         dir: &DataDir,
@@ -68,7 +68,7 @@ impl Servers {
         // what the last reads of its clients wait for.
         let peer = runtime::spawn(serve(
             peers,
-            grpc::peer::service::peer_routes(gate),
+            grpc::peer::routes::peer_routes(gate),
             accept::peers(peer, handshakes.clone()),
             Box::pin(std::future::pending()),
         ));

@@ -1,10 +1,12 @@
 //! Who is found at which address: an address says nothing about who listens there.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
+
+use crate::runtime::locked;
 
 /// The ports of every node.
 const CLIENT_PORT: u16 = 7480;
@@ -34,13 +36,13 @@ impl Addresses {
 
     /// Makes these machines be found at an address, and nobody else.
     pub(super) fn set(&self, address: &str, machines: &[u64]) {
-        self.lock().machines.insert(address.to_owned(), machines.to_vec());
+        locked(&self.0).machines.insert(address.to_owned(), machines.to_vec());
     }
 
     /// Who is found at an endpoint now, if anybody is.
     pub(super) fn listener(&self, endpoint: &str) -> Option<Listener> {
         let address = endpoint.split_once(':').map_or(endpoint, |(address, _)| address);
-        let mut inner = self.lock();
+        let mut inner = locked(&self.0);
         let Inner { random, machines } = &mut *inner;
         match machines.get(address)?.as_slice() {
             [] => None,
@@ -54,11 +56,7 @@ impl Addresses {
 
     /// Whether this machine and no other is found at an address.
     pub(super) fn is_only(&self, address: &str, machine: u64) -> bool {
-        self.lock().machines.get(address).is_some_and(|found| *found == [machine])
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        locked(&self.0).machines.get(address).is_some_and(|found| *found == [machine])
     }
 }
 

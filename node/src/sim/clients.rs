@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::{Event, Request, Response, State};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use super::World;
-use super::machines::Process;
+use super::network::Failure;
+use super::world::{Process, World};
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::node::Node;
 use crate::request::propose::WriteFailed;
@@ -152,37 +152,15 @@ impl World {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let (answer, wait) = oneshot::channel();
-        let world = Arc::clone(self);
-        runtime::spawn_outside(async move {
-            // Nobody waits any more: the client has given up.
-            let _ = answer.send(world.carry(to, kind, carry_out).await);
-        });
-        wait.await.unwrap_or_else(|_| Err(broke(to)))
-    }
-
-    async fn carry<T, F>(
-        &self,
-        to: u64,
-        kind: &'static str,
-        carry_out: impl FnOnce(Arc<Node>) -> F + Send + 'static,
-    ) -> Result<T, CallFailed>
-    where
-        T: Send + 'static,
-        F: Future<Output = T> + Send + 'static,
-    {
-        self.cross(CLIENTS, to, kind, runtime::since_start()).await.map_err(|_| broke(to))?;
-        let Some(Process { host, node }) = self.process(to) else {
-            return Err(CallFailed::NotApplied(format!("n{to} is down")));
+        let accept = |process: &Process| {
+            let node = process.node()?;
+            Some(async move { carry_out(node).await })
         };
-        let result = host.spawn(async move { carry_out(node).await }).await;
-        self.cross(to, CLIENTS, kind, runtime::since_start()).await.map_err(|_| broke(to))?;
-        result.map_err(|_| broke(to))
+        self.exchange(CLIENTS, to, kind, accept).await.map_err(|failure| match failure {
+            Failure::Refused => CallFailed::NotApplied(format!("n{to} is down")),
+            Failure::Lost => CallFailed::Unknown(format!("the connection to n{to} broke")),
+        })
     }
-}
-
-fn broke(to: u64) -> CallFailed {
-    CallFailed::Unknown(format!("the connection to n{to} broke"))
 }
 
 /// How long a node may try, of the time that its client gives it: the answer is to be there in time.

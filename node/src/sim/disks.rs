@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::disk::{DataDir, Kept};
-use super::{World, lock};
+use super::world::World;
 use crate::raft::storage::machine::{applied_index, snapshot_meta};
+use crate::runtime::locked;
 
 /// A disk that is in no machine.
 pub struct Disk(DataDir);
@@ -25,13 +26,13 @@ impl World {
     /// A copy of a machine's disk as a crash would leave it now.
     #[must_use]
     pub fn copy_disk(&self, id: u64) -> Option<Disk> {
-        Some(Disk(lock(&self.machines).get(&id)?.disk.copy()))
+        Some(Disk(locked(&self.machines).get(&id)?.disk.copy()))
     }
 
     /// Puts another disk in a machine that has no process, and returns the one that was there.
     pub fn swap_disk(&self, id: u64, disk: Disk) -> Disk {
         self.note(format_args!("n{id} gets another disk"));
-        let mut machines = lock(&self.machines);
+        let mut machines = locked(&self.machines);
         let written = machines.values().map(|machine| machine.disk.last_index()).max();
         self.written.fetch_max(written.unwrap_or(0), Ordering::Relaxed);
         let machine = machines.get_mut(&id).expect("a machine of this world");
@@ -42,13 +43,13 @@ impl World {
     /// Whether a node runs on a copy, and has not made sure yet that it lacks nothing.
     #[must_use]
     pub fn is_in_doubt(&self, id: u64) -> bool {
-        lock(&self.machines).get(&id).is_some_and(|machine| machine.disk.is_copy())
+        locked(&self.machines).get(&id).is_some_and(|machine| machine.disk.is_copy())
     }
 
     /// Makes a machine's disk take so many times as long for a sync.
     pub fn slow_disk(&self, id: u64, times: u32) {
         self.note(format_args!("disk of n{id} {times} times slower"));
-        if let Some(machine) = lock(&self.machines).get(&id) {
+        if let Some(machine) = locked(&self.machines).get(&id) {
             machine.disk.set_slowness(times);
         }
     }
@@ -56,7 +57,7 @@ impl World {
     /// Lets a machine's disk finish no sync for so long.
     pub fn stall_disk(&self, id: u64, lasts: Duration) {
         self.note(format_args!("disk of n{id} stalls for {lasts:?}"));
-        if let Some(machine) = lock(&self.machines).get(&id) {
+        if let Some(machine) = locked(&self.machines).get(&id) {
             machine.disk.stall(lasts);
         }
     }
@@ -66,7 +67,7 @@ impl World {
     /// from there.
     #[must_use]
     pub fn too_few_copies(&self, id: u64) -> Option<String> {
-        let state = self.process(id)?.node.applied.state();
+        let state = self.node(id)?.applied.state();
         let index = applied_index(&state);
         let membership = snapshot_meta(&state).ok()?.last_membership;
         let configs = membership.membership().get_joint_config();
@@ -74,7 +75,7 @@ impl World {
         if index <= self.written.load(Ordering::Relaxed) {
             return None;
         }
-        let machines = lock(&self.machines);
+        let machines = locked(&self.machines);
         let (mut same, mut settled) = (BTreeMap::<_, usize>::new(), 0);
         for machine in voters.iter().filter_map(|voter| machines.get(voter)) {
             match machine.disk.entry(index) {
@@ -91,17 +92,5 @@ impl World {
                 voters.len()
             )
         })
-    }
-}
-
-impl DataDir {
-    /// For messages only.
-    pub(crate) fn state_dir(&self) -> std::path::PathBuf {
-        "state".into()
-    }
-
-    /// Remembers what was heard of several nodes; see `store`.
-    pub(crate) fn hear_all(&self, heard: &[(u64, super::disk::HeardOf)]) -> std::io::Result<()> {
-        heard.iter().try_for_each(|(node, heard)| self.hear(*node, *heard))
     }
 }

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Notify;
 
-use crate::runtime;
+use crate::runtime::{self, locked};
 
 /// What a message takes on a link in order.
 const DELAY: Range<Duration> = Duration::from_micros(100)..Duration::from_micros(1500);
@@ -58,30 +58,34 @@ impl Links {
     }
 
     pub(super) fn cut(&self, from: u64, to: u64) {
-        self.lock().links.entry((from, to)).or_default().cut = true;
+        locked(&self.inner).links.entry((from, to)).or_default().cut = true;
     }
 
     /// Puts one link in order.
     pub(super) fn mend(&self, from: u64, to: u64) {
-        self.lock().links.remove(&(from, to));
+        locked(&self.inner).links.remove(&(from, to));
         self.healed.notify_waiters();
     }
 
     pub(super) fn slow(&self, from: u64, to: u64, slow: Duration) {
-        self.lock().links.entry((from, to)).or_default().slow = slow;
+        locked(&self.inner).links.entry((from, to)).or_default().slow = slow;
     }
 
     pub(super) fn set_round_trip(&self, one: u64, other: u64, round_trip: Duration) {
-        self.lock().distances.insert((one.min(other), one.max(other)), round_trip);
+        locked(&self.inner).distances.insert((one.min(other), one.max(other)), round_trip);
     }
 
     pub(super) fn round_trip(&self, one: u64, other: u64) -> Duration {
-        self.lock().distances.get(&(one.min(other), one.max(other))).copied().unwrap_or_default()
+        locked(&self.inner)
+            .distances
+            .get(&(one.min(other), one.max(other)))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Puts every link in order.
     pub(super) fn heal(&self) {
-        self.lock().links.clear();
+        locked(&self.inner).links.clear();
         self.healed.notify_waiters();
     }
 
@@ -96,17 +100,17 @@ impl Links {
                 return Ok(());
             }
             runtime::until(given_up, healed).await.ok_or(Broken)?;
-            let again = self.lock().random.random_range(RESEND);
+            let again = locked(&self.inner).random.random_range(RESEND);
             runtime::sleep(again).await;
         }
     }
 
     fn is_cut(&self, from: u64, to: u64) -> bool {
-        self.lock().links.get(&(from, to)).is_some_and(|link| link.cut)
+        locked(&self.inner).links.get(&(from, to)).is_some_and(|link| link.cut)
     }
 
     fn delay(&self, from: u64, to: u64) -> Duration {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         let slow = inner.links.get(&(from, to)).map_or(Duration::ZERO, |link| link.slow);
         let late = inner.random.random_ratio(1, LATE_ONE_IN);
         let delay = inner.random.random_range(if late { LATE } else { DELAY });
@@ -114,9 +118,5 @@ impl Links {
             return delay;
         }
         delay + inner.random.random_range(slow / 2..slow * 3 / 2)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no code panics while it holds this lock")
     }
 }

@@ -7,60 +7,22 @@ use tokio::sync::oneshot;
 
 use super::addresses::{client_endpoint, peer_endpoint};
 use super::disk::DataDir;
-use super::gate::Gate;
-use super::{World, announce, lock};
+use super::join;
+use super::transport::Dialer;
+use super::world::{Away, Machine, Process, World};
 use crate::assemble::{Parts, Unusable, assemble};
 use crate::config::Config;
+use crate::grpc::peer::gate::Gate;
+use crate::grpc::peer::service;
 use crate::raft::network::Peers;
 use crate::raft::peer::Own;
 use crate::raft::roster::{Roster, Trust};
 use crate::raft::types::Member;
-use crate::request::node::Node;
-use crate::runtime::{self, Host, watch};
+use crate::runtime::{self, Host, locked, watch};
 use crate::tasks::rejoin::Unfit;
 
 /// The id of the only cluster there is.
 const CLUSTER: &str = "simulated";
-
-/// A machine, with a process or without.
-pub(super) struct Machine {
-    pub(super) disk: DataDir,
-    config: Config,
-    clock_rate: u64,
-    /// Where its next process says that it is.
-    address: String,
-    /// The addresses of others that its next process is told.
-    others: Vec<String>,
-    /// Alive from the start on.
-    host: Option<Arc<Host>>,
-    /// There once it says who it is.
-    gate: Option<Gate>,
-    starts: u64,
-    /// Whether the others were asked to go on without its node.
-    is_unwanted: bool,
-    /// Why the last process has ended by itself.
-    pub(super) away: Option<Away>,
-}
-
-/// A running process.
-#[derive(Clone)]
-pub(super) struct Process {
-    pub(super) host: Arc<Host>,
-    pub(super) node: Arc<Node>,
-}
-
-/// Why a node takes no part, although nobody has ended it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Away {
-    /// Others know that it has forgotten something.
-    Forgot(String),
-    /// The cluster goes on without it.
-    Removed,
-    /// It was taken for a copy beside its original.
-    Copy(String),
-    /// The cluster does not take it in.
-    Refused(String),
-}
 
 /// How a process ended that was not killed.
 enum End {
@@ -82,35 +44,35 @@ impl World {
             address,
             others: Vec::new(),
             host: None,
-            gate: None,
+            process: None,
             starts: 0,
             is_unwanted: false,
             away: None,
         };
-        lock(&self.machines).insert(id, machine);
+        locked(&self.machines).insert(id, machine);
     }
 
     /// Takes a machine away for good.
     pub fn remove_machine(&self, id: u64) {
         self.crash(id);
-        lock(&self.machines).remove(&id);
+        locked(&self.machines).remove(&id);
     }
 
     /// All machines.
     #[must_use]
     pub fn ids(&self) -> Vec<u64> {
-        lock(&self.machines).keys().copied().collect()
+        locked(&self.machines).keys().copied().collect()
     }
 
     /// Where a machine's node is, as it says.
     #[must_use]
     pub fn address(&self, id: u64) -> String {
-        lock(&self.machines)[&id].address.clone()
+        locked(&self.machines)[&id].address.clone()
     }
 
     /// Makes a machine's next process say that it is there, whether or not that is true.
     pub fn set_address(&self, id: u64, address: &str) {
-        lock(&self.machines).get_mut(&id).expect("a machine of this world").address =
+        locked(&self.machines).get_mut(&id).expect("a machine of this world").address =
             address.to_owned();
     }
 
@@ -130,13 +92,13 @@ impl World {
     #[must_use]
     pub fn knows_place(&self, id: u64, other: u64) -> bool {
         let endpoint = peer_endpoint(&self.address(other));
-        let member = self.process(id).and_then(|at| at.node.peers.roster().member(other));
+        let member = self.node(id).and_then(|node| node.peers.roster().member(other));
         member.is_some_and(|member| member.peer_endpoint == endpoint)
     }
 
     /// Tells a machine's next process where other nodes are.
     pub fn tell(&self, id: u64, others: &[u64]) {
-        let mut machines = lock(&self.machines);
+        let mut machines = locked(&self.machines);
         let others = others.iter().map(|other| machines[other].address.clone()).collect();
         machines.get_mut(&id).expect("a machine of this world").others = others;
     }
@@ -152,18 +114,21 @@ impl World {
 
     /// Not async, so that a node's code is compiled into this crate and not into each caller of `start`.
     fn launch(self: &Arc<World>, id: u64, forms: bool, ready: oneshot::Sender<()>) {
-        let (host, life) = {
-            let mut machines = lock(&self.machines);
+        let (host, boot) = {
+            let mut machines = locked(&self.machines);
             let Some(machine) = machines.get_mut(&id).filter(|machine| machine.host.is_none())
             else {
                 return;
             };
             machine.starts += 1;
             machine.away = None;
-            let host = Host::start(id, machine.clock_rate, self);
+            let world = Arc::clone(self);
+            let on_panic = move |text: &str| world.fault(format!("n{id} panicked: {text}"));
+            let host = Host::start(machine.clock_rate, Box::new(on_panic));
             machine.host = Some(Arc::clone(&host));
-            let life = Life {
+            let boot = Boot {
                 world: Arc::clone(self),
+                id,
                 host: Arc::clone(&host),
                 dir: machine.disk.clone(),
                 config: machine.config.clone(),
@@ -173,13 +138,13 @@ impl World {
                 nonce: id << 32 | machine.starts,
                 forms,
             };
-            (host, life)
+            (host, boot)
         };
-        self.note(format_args!("n{id} starts at {}", life.address));
+        self.note(format_args!("n{id} starts at {}", boot.address));
         let world = Arc::clone(self);
         runtime::spawn_outside(async move {
             // An error means that it was killed, or a panic that is noted already.
-            if let Ok(end) = host.spawn(life.live(ready)).await {
+            if let Ok(end) = host.spawn(boot.run(ready)).await {
                 world.ended(id, &host, end);
             }
         });
@@ -187,21 +152,21 @@ impl World {
 
     /// Ends a machine's process at once. What it had not synced is lost, or not.
     pub fn crash(&self, id: u64) {
-        let (host, gate, disk) = {
-            let mut machines = lock(&self.machines);
+        let (host, process, disk) = {
+            let mut machines = locked(&self.machines);
             let Some(machine) = machines.get_mut(&id) else { return };
-            (machine.host.take(), machine.gate.take(), machine.disk.clone())
+            (machine.host.take(), machine.process.take(), machine.disk.clone())
         };
         let Some(host) = host else { return };
         self.note(format_args!("n{id} crashes"));
         host.kill();
-        drop(gate);
+        drop(process);
         disk.crash();
     }
 
     /// Takes note of a process that has ended by itself.
     fn ended(&self, id: u64, host: &Arc<Host>, end: End) {
-        let is_present = lock(&self.machines)
+        let is_present = locked(&self.machines)
             .get(&id)
             .and_then(|machine| machine.host.as_ref())
             .is_some_and(|present| Arc::ptr_eq(present, host));
@@ -217,7 +182,7 @@ impl World {
                 } else {
                     self.fault(what);
                 }
-                if let Some(machine) = lock(&self.machines).get_mut(&id) {
+                if let Some(machine) = locked(&self.machines).get_mut(&id) {
                     machine.away = Some(away);
                 }
             }
@@ -228,7 +193,7 @@ impl World {
     /// Whether there is a reason for a node to stay away.
     fn is_due(&self, id: u64, away: &Away) -> bool {
         let is_in_place = self.is_in_place(id);
-        let machines = lock(&self.machines);
+        let machines = locked(&self.machines);
         let machine = &machines[&id];
         match away {
             Away::Forgot(_) => machine.disk.may_lack(),
@@ -241,7 +206,7 @@ impl World {
 
     /// Ends every process, so that nothing keeps the world in memory.
     pub fn end(&self) {
-        let ids: Vec<u64> = lock(&self.machines).keys().copied().collect();
+        let ids: Vec<u64> = locked(&self.machines).keys().copied().collect();
         for id in ids {
             self.crash(id);
         }
@@ -250,36 +215,19 @@ impl World {
     /// Whether a machine's process runs, ready for calls or not.
     #[must_use]
     pub fn is_running(&self, id: u64) -> bool {
-        lock(&self.machines).get(&id).is_some_and(|machine| machine.host.is_some())
+        locked(&self.machines).get(&id).is_some_and(|machine| machine.host.is_some())
     }
 
     /// Why a machine's last process has ended, if it has by itself.
     #[must_use]
     pub fn away(&self, id: u64) -> Option<Away> {
-        lock(&self.machines).get(&id)?.away.clone()
+        locked(&self.machines).get(&id)?.away.clone()
     }
 
     /// Notes that the others are asked to go on without a node.
     pub(super) fn set_unwanted(&self, id: u64) {
-        if let Some(machine) = lock(&self.machines).get_mut(&id) {
+        if let Some(machine) = locked(&self.machines).get_mut(&id) {
             machine.is_unwanted = true;
-        }
-    }
-
-    /// The process on a machine, once it says who it is.
-    pub(super) fn gate(&self, id: u64) -> Option<Gate> {
-        lock(&self.machines).get(&id)?.gate.clone()
-    }
-
-    /// The process that runs on a machine, once it takes calls.
-    pub(super) fn process(&self, id: u64) -> Option<Process> {
-        let gate = self.gate(id)?;
-        Some(Process { host: Arc::clone(gate.host()), node: Arc::clone(gate.node()?) })
-    }
-
-    fn set_gate(&self, id: u64, gate: &Gate) {
-        if let Some(machine) = lock(&self.machines).get_mut(&id) {
-            machine.gate = Some(gate.clone());
         }
     }
 }
@@ -290,8 +238,9 @@ fn address(id: u64) -> String {
 }
 
 /// One process, from its start to its end.
-struct Life {
+struct Boot {
     world: Arc<World>,
+    id: u64,
     host: Arc<Host>,
     dir: DataDir,
     config: Config,
@@ -301,15 +250,14 @@ struct Life {
     forms: bool,
 }
 
-impl Life {
+impl Boot {
     /// Runs until the node ends by itself, as `serve` does; `ready` goes once it takes calls.
-    async fn live(self, ready: oneshot::Sender<()>) -> End {
-        let Life { world, host, dir, config, address, others, nonce, forms } = self;
+    async fn run(self, ready: oneshot::Sender<()>) -> End {
+        let Boot { world, id, host, dir, config, address, others, nonce, forms } = self;
         if let Some(lost) = dir.forgot() {
             return End::Away(Away::Forgot(lost));
         }
-        let id = host.node();
-        let Ok(starts) = dir.begin_life();
+        let Ok(starts) = dir.begin_boot();
         let own = Own {
             cluster_id: CLUSTER.to_owned(),
             node_id: id,
@@ -327,12 +275,17 @@ impl Life {
             promote: true,
             ..Member::default()
         });
-        let peers = Peers::new(Roster::new(own, dir.clone()), None);
+        let dialer = Dialer { security: Arc::default(), world: Arc::clone(&world), machine: id };
+        let gate = Gate::new(Arc::clone(&dialer.security));
+        let peers = Peers::new(Roster::new(own, dir.clone()), dialer);
         if dir.is_copy() && !plant::is(Plant::ForgetfulGoesOn) {
             peers.roster().set_trust(Trust::None);
         }
-        let gate = Gate::new(host, peers.clone());
-        world.set_gate(id, &gate);
+        gate.belongs(peers.clone());
+        if let Some(machine) = locked(&world.machines).get_mut(&id) {
+            let service = service::new(&gate);
+            machine.process = Some(Process { host, gate: gate.clone(), service });
+        }
         let (stop_reason, mut stop) = watch::channel(None);
         let parts = Parts { config, dir: dir.clone(), peers, forms, first_term: 0, stop_reason };
         let node = match assemble(parts).await {
@@ -359,7 +312,7 @@ impl Life {
                     None => End::Fault(reason),
                 }
             }
-            away = announce::run(&node, &address, &others) => End::Away(away),
+            away = join::run(&node, &address, &others) => End::Away(away),
         }
     }
 }

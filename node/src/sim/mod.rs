@@ -1,33 +1,33 @@
 //! Whole clusters in one process, driven from a seed: compiled only with the cargo feature `sim`,
 //! which no program is built with.
 //!
-//! What runs is the real node (consensus, proposer, leadership, expiry, reads, watches, state
-//! machine) on a simulated runtime (`runtime::simulated`), a simulated network
-//! (`raft/simulated_network.rs`, [`World`]) and a simulated disk (`disk`, in the place of `store`).
-//! What does not run is what faces outward: sockets, gRPC, identity, sled. What they decide is done
-//! here by the same rules (`door`, `way`, `announce`).
+//! The real node runs here: consensus, the peer protocol with its identity checks, the proposer, leadership, expiry,
+//! reads, watches and the state machine. Three layers below it are replaced:
+//! - `runtime` replaces tokio;
+//! - `transport` replaces sockets and HTTP/2;
+//! - `disk` replaces `store`.
+//!
+//! TLS and the client port do not run. `clients` and `join` call the node directly.
 //!
 //! Invariant: the same seed and the same doings give the same [`World::trace`].
 
 mod addresses;
-mod announce;
 mod clients;
-pub(crate) mod connection;
 pub(crate) mod disk;
 mod disks;
-mod gate;
+mod join;
 mod links;
 mod machines;
-pub(crate) mod network;
+mod network;
 pub(crate) mod runtime;
+pub(crate) mod stubs;
+pub(crate) mod transport;
 mod world;
 
 pub use clients::{CallFailed, Seen, Watching};
 pub use disks::Disk;
 pub use holdfast_machine::plant::{self, Plant};
-pub use machines::Away;
-use world::lock;
-pub use world::{Lead, World};
+pub use world::{Away, Lead, World};
 
 use std::future::Future;
 use std::time::Duration;

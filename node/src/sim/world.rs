@@ -7,22 +7,27 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_machine::{State, objects};
+use holdfast_proto::peer::peer_server::PeerServer;
 use openraft::async_runtime::WatchReceiver as _;
 
-use super::addresses::{Addresses, Listener};
-use super::links::{Broken, Links};
-use super::machines::Machine;
+use super::addresses::Addresses;
+use super::disk::DataDir;
+use super::links::Links;
+use crate::config::Config;
+use crate::grpc::peer::gate::Gate;
+use crate::grpc::peer::service::PeerCalls;
 use crate::request::leadership::Leader;
-use crate::runtime;
+use crate::request::node::Node;
+use crate::runtime::{self, Host, locked};
 use crate::tasks::members::is_changing;
 
 /// Everything there is.
 pub struct World {
-    links: Links,
+    pub(super) links: Links,
     pub(super) addresses: Addresses,
     pub(super) machines: Mutex<BTreeMap<u64, Machine>>,
     trace: Mutex<Trace>,
@@ -32,6 +37,47 @@ pub struct World {
     /// The index up to which entries were written when a disk was last exchanged.
     pub(super) written: AtomicU64,
     pub(super) seed: u64,
+}
+
+/// A machine, with a process or without.
+pub(super) struct Machine {
+    pub(super) disk: DataDir,
+    pub(super) config: Config,
+    pub(super) clock_rate: u64,
+    /// Where its next process says that it is.
+    pub(super) address: String,
+    /// The addresses of others that its next process is told.
+    pub(super) others: Vec<String>,
+    /// Alive from the start on.
+    pub(super) host: Option<Arc<Host>>,
+    /// Set when the process opens its peer port.
+    pub(super) process: Option<Process>,
+    pub(super) starts: u64,
+    /// Whether the others were asked to go on without its node.
+    pub(super) is_unwanted: bool,
+    /// Why the last process has ended by itself.
+    pub(super) away: Option<Away>,
+}
+
+/// A running process.
+#[derive(Clone)]
+pub(super) struct Process {
+    pub(super) host: Arc<Host>,
+    pub(super) gate: Gate,
+    pub(super) service: PeerServer<PeerCalls>,
+}
+
+/// Why a node takes no part, although nobody has ended it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Away {
+    /// Others know that it has forgotten something.
+    Forgot(String),
+    /// The cluster goes on without it.
+    Removed,
+    /// It was taken for a copy beside its original.
+    Copy(String),
+    /// The cluster does not take it in.
+    Refused(String),
 }
 
 /// What has happened, as one number.
@@ -48,6 +94,13 @@ pub struct Lead {
     pub term: u64,
     /// The leader, if the node knows one; itself only once it is ready for calls.
     pub leader: Option<u64>,
+}
+
+impl Process {
+    /// The node, once it accepts calls.
+    pub(super) fn node(&self) -> Option<Arc<Node>> {
+        self.gate.node().ok().cloned()
+    }
 }
 
 impl World {
@@ -70,7 +123,7 @@ impl World {
     /// The term that a node leads, ready for calls or not; None if it leads none.
     #[must_use]
     pub fn led_term(&self, id: u64) -> Option<u64> {
-        let metrics = self.process(id)?.node.raft.server_metrics();
+        let metrics = self.node(id)?.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.state.is_leader().then_some(metrics.vote.leader_id.term)
     }
@@ -78,14 +131,14 @@ impl World {
     /// The voters that a node knows of.
     #[must_use]
     pub fn voters(&self, id: u64) -> Vec<u64> {
-        self.process(id).map_or_else(Vec::new, |process| process.node.raft.voter_ids().collect())
+        self.node(id).map_or_else(Vec::new, |node| node.raft.voter_ids().collect())
     }
 
     /// The voters that a node knows to be committed; none while those of before a change count as well.
     #[must_use]
     pub fn settled_voters(&self, id: u64) -> Vec<u64> {
-        let Some(process) = self.process(id) else { return Vec::new() };
-        let metrics = process.node.raft.server_metrics();
+        let Some(node) = self.node(id) else { return Vec::new() };
+        let metrics = node.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.committed_membership_config.membership();
         if is_changing(membership) { Vec::new() } else { membership.voter_ids().collect() }
@@ -94,8 +147,8 @@ impl World {
     /// Whether a node knows of a change of the voters that is not complete.
     #[must_use]
     pub fn is_changing(&self, id: u64) -> bool {
-        self.process(id).is_some_and(|process| {
-            let metrics = process.node.raft.server_metrics();
+        self.node(id).is_some_and(|node| {
+            let metrics = node.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             is_changing(metrics.membership_config.membership())
         })
@@ -111,7 +164,7 @@ impl World {
     /// Who leads, as a node knows it; None if it does not run.
     #[must_use]
     pub fn lead(&self, id: u64) -> Option<Lead> {
-        let node = self.process(id)?.node;
+        let node = self.node(id)?;
         let lead = node.lead.borrow().clone();
         let leader = match lead.leader {
             Leader::None => None,
@@ -124,17 +177,17 @@ impl World {
     /// What a node has applied; None if it does not run.
     #[must_use]
     pub fn applied(&self, id: u64) -> Option<State> {
-        Some(self.process(id)?.node.applied.state())
+        Some(self.node(id)?.applied.state())
     }
 
     /// Reads all bodies that a node's state names; says which could not be read.
     #[must_use]
     pub fn bodies_missing(&self, id: u64) -> Vec<String> {
-        let Some(process) = self.process(id) else { return Vec::new() };
-        let (state, _pin) = process.node.applied.pinned();
+        let Some(node) = self.node(id) else { return Vec::new() };
+        let (state, _pin) = node.applied.pinned();
         let mut missing = Vec::new();
         for chunk in objects::chunks(&state) {
-            let read = chunk.map(|(hash, _)| process.node.store.body(&hash.0));
+            let read = chunk.map(|(hash, _)| node.store.body(&hash.0));
             match read {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => missing.push(format!("n{id}: {error}")),
@@ -168,15 +221,11 @@ impl World {
         self.links.set_round_trip(one, other, round_trip);
     }
 
-    pub(crate) fn round_trip(&self, one: u64, other: u64) -> Duration {
-        self.links.round_trip(one, other)
-    }
-
     /// Puts all links and disks in order.
     pub fn heal(&self) {
         self.note(format_args!("heal"));
         self.links.heal();
-        for machine in lock(&self.machines).values() {
+        for machine in locked(&self.machines).values() {
             machine.disk.set_slowness(1);
             machine.disk.stall(Duration::ZERO);
         }
@@ -186,12 +235,12 @@ impl World {
     /// by themselves.
     #[must_use]
     pub fn take_faults(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.faults))
+        std::mem::take(&mut locked(&self.faults))
     }
 
     /// Adds to what has happened.
     pub fn note(&self, what: fmt::Arguments<'_>) {
-        let mut trace = lock(&self.trace);
+        let mut trace = locked(&self.trace);
         let line = format!("{:>13.6} {what}", runtime::since_start().as_secs_f64());
         if trace.prints {
             eprintln!("{line}");
@@ -206,40 +255,23 @@ impl World {
     /// Everything that has happened, as one number, and how much it was.
     #[must_use]
     pub fn trace(&self) -> (u64, u64) {
-        let trace = lock(&self.trace);
+        let trace = locked(&self.trace);
         (trace.hash, trace.events)
-    }
-
-    pub(crate) fn note_panic(&self, node: u64, text: &str) {
-        self.fault(format!("n{node} panicked: {text}"));
     }
 
     /// Notes that something has gone wrong that never may.
     pub fn fault(&self, what: String) {
         self.note(format_args!("{what}"));
-        lock(&self.faults).push(what);
+        locked(&self.faults).push(what);
     }
 
-    /// The machine that a message to an endpoint goes to now.
-    pub(crate) fn listener(&self, endpoint: &str) -> Option<Listener> {
-        self.addresses.listener(endpoint)
+    /// The process on a machine, once its peer port is open.
+    pub(super) fn process(&self, id: u64) -> Option<Process> {
+        locked(&self.machines).get(&id)?.process.clone()
     }
 
-    /// Takes what a message takes; see [`Links::cross`].
-    pub(crate) async fn cross(
-        &self,
-        from: u64,
-        to: u64,
-        kind: &'static str,
-        sent: Duration,
-    ) -> Result<(), Broken> {
-        let crossed = self.links.cross(from, to, sent).await;
-        let how = if crossed.is_ok() { "" } else { " is lost" };
-        self.note(format_args!("n{from} to n{to}: {kind}{how}"));
-        crossed
+    /// The node on a machine, once it accepts calls.
+    pub(super) fn node(&self, id: u64) -> Option<Arc<Node>> {
+        locked(&self.machines).get(&id)?.process.as_ref()?.node()
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }

@@ -9,9 +9,9 @@
 //! - A failed sync that only [`sync`] has seen counts as raised.
 
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
-use super::sync;
+use super::{locked, sync};
 
 /// Called once with the text of the first fault, from any thread, so that the node can stop.
 pub type OnFault = Arc<dyn Fn(&str) + Send + Sync>;
@@ -60,7 +60,7 @@ impl Fault {
             "the store has failed; this node acknowledges no more writes"
         );
         (self.0.on_fault)(text);
-        for listener in self.0.listeners.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for listener in locked(&self.0.listeners).iter() {
             listener();
         }
     }
@@ -73,7 +73,7 @@ impl Fault {
 
     /// Calls `listener` after a fault; it must not block.
     pub(super) fn listen(&self, listener: Listener) {
-        self.0.listeners.lock().unwrap_or_else(PoisonError::into_inner).push(listener);
+        locked(&self.0.listeners).push(listener);
     }
 }
 

@@ -8,11 +8,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::Fault;
+use super::{Done, Fault, locked};
 
 /// How often something that waits for a thread looks whether the store has failed meanwhile.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -69,7 +69,7 @@ impl<J> Queue<J> {
 
     /// Adds a job and wakes the writer; gives the job back if the queue is closed.
     pub(super) fn push(&self, job: J) -> Result<(), J> {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         inner.add(job, 0, true)?;
         drop(inner);
         self.filled.notify_one();
@@ -78,13 +78,13 @@ impl<J> Queue<J> {
 
     /// Adds a job that may wait until another one wakes the writer.
     pub(super) fn push_lazily(&self, job: J) -> Result<(), J> {
-        self.lock().add(job, 0, false)
+        locked(&self.inner).add(job, 0, false)
     }
 
     /// Adds a job when fewer than `bytes_max` are unfinished; blocks until then. Wakes the writer only if it
     /// would not look by itself, or if a quarter of that waits.
     pub(super) fn push_bounded(&self, job: J, bytes: usize, bytes_max: usize) -> Result<(), J> {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         while inner.bytes >= bytes_max && !inner.closed {
             inner.full_since.get_or_insert_with(Instant::now);
             inner = self.emptied.wait(inner).unwrap_or_else(PoisonError::into_inner);
@@ -101,25 +101,25 @@ impl<J> Queue<J> {
 
     /// Whether [`Queue::push_bounded`] would wait now.
     pub(super) fn is_full(&self, bytes_max: usize) -> bool {
-        let inner = self.lock();
+        let inner = locked(&self.inner);
         inner.bytes >= bytes_max && !inner.closed
     }
 
     /// How long the oldest urgent job has been waiting to be finished; zero if there is none.
     pub(super) fn unfinished_for(&self) -> Duration {
-        let inner = self.lock();
+        let inner = locked(&self.inner);
         inner.taken_since.or(inner.urgent_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// How long [`Queue::push_bounded`] has been waiting; zero if it is not.
     pub(super) fn full_for(&self) -> Duration {
-        self.lock().full_since.map_or(Duration::ZERO, |since| since.elapsed())
+        locked(&self.inner).full_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Takes all jobs, as soon as one is urgent, the queue is closed or `timeout` has passed. The
     /// writer has then finished those that it took before.
     pub(super) fn take(&self, timeout: Option<Duration>) -> Taken<J> {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         inner.taken_since = None;
         inner.has_timer = timeout.is_some();
         match timeout {
@@ -145,7 +145,7 @@ impl<J> Queue<J> {
     /// Notes that the writer has finished a job of [`Queue::push_bounded`]. A producer thus waits for one job, and
     /// not for all that the writer has taken.
     pub(super) fn release(&self, bytes: usize) {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         inner.bytes -= bytes;
         if inner.full_since.is_some() {
             self.emptied.notify_all();
@@ -154,14 +154,21 @@ impl<J> Queue<J> {
 
     /// Refuses new jobs from now on.
     pub(super) fn close(&self) {
-        self.lock().closed = true;
+        locked(&self.inner).closed = true;
         self.filled.notify_all();
         self.emptied.notify_all();
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, Inner<J>> {
-        // A panic elsewhere leaves the queue whole: each change is one step.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+/// Calls back all writes in flight with one outcome. A fault turns success into an error.
+pub(super) fn finish_all(in_flight: &Mutex<Vec<Done>>, outcome: &io::Result<()>, fault: &Fault) {
+    // Taking them under the lock ensures that a fault raised before this line is seen below.
+    let waiting = std::mem::take(&mut *locked(in_flight));
+    for done in waiting {
+        done(match outcome {
+            Ok(()) => fault.check(),
+            Err(error) => Err(io::Error::other(error.to_string())),
+        });
     }
 }
 
@@ -272,11 +279,11 @@ mod tests {
             let queue = queue.clone();
             thread::spawn(move || queue.take(Some(waits)).jobs)
         };
-        while !queue.lock().has_timer {
+        while !locked(&queue.inner).has_timer {
             thread::yield_now();
         }
         queue.push_bounded(1, 24, 100).expect("open");
-        assert!(!queue.lock().urgent && !queue.is_full(100));
+        assert!(!locked(&queue.inner).urgent && !queue.is_full(100));
         queue.push_bounded(2, 1, 100).expect("open");
         assert_eq!(taken.join().expect("joined"), [1, 2]);
     }

@@ -179,6 +179,20 @@ pub(super) fn all(file: &File) -> io::Result<()> {
     real("fsync", || file.sync_all())
 }
 
+/// Syncs a directory, so that the names in it survive a power cut.
+pub(super) fn dir(path: &Path) -> io::Result<()> {
+    all(&File::open(path)?)
+}
+
+/// Syncs the directory that holds `path`.
+pub(super) fn parent(path: &Path) -> io::Result<()> {
+    match path.parent() {
+        Some(parent) if parent.as_os_str().is_empty() => dir(Path::new(".")),
+        Some(parent) => dir(parent),
+        None => Ok(()),
+    }
+}
+
 fn real(action: &str, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     if is_unsafe_no_sync() {
         return Ok(());

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::monitoring::alarm;
-use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::runtime;
 
@@ -43,7 +42,7 @@ pub(crate) async fn watch(node: Arc<Node>) -> String {
                 node.alarms.raise(alarm::DIVERGED, text);
             }
             Verdict::Wrong => {
-                if matches!(node.lead.borrow().leader, Leader::Me(_)) {
+                if node.is_leader() {
                     let deadline = node.hand_over_deadline(Duration::from_secs(1));
                     if let Err(refused) = node.move_lead(None, deadline).await {
                         tracing::error!("cannot hand over the lead: {refused}");

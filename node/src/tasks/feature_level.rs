@@ -62,9 +62,7 @@ impl Node {
 
 /// Whether all members say that they read a level.
 async fn all_know(node: &Node, level: u32) -> bool {
-    let own = node.peers.own().node_id;
-    let members = node.peers.roster().members().into_keys().filter(|id| *id != own);
-    let asked = members.map(|id| rejoin::greet(&node.peers, id));
+    let asked = node.peers.roster().others().into_iter().map(|id| rejoin::greet(&node.peers, id));
     let answers = futures::future::join_all(asked).await;
     answers.into_iter().all(|answer| answer.is_some_and(|answer| answer.level >= level))
 }

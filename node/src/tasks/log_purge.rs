@@ -21,8 +21,9 @@ use std::time::Duration;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 
+use crate::raft::Raft;
 use crate::raft::replication::transfers::{SILENCE_MAX, Transfers};
-use crate::raft::types::{LogId, Raft};
+use crate::raft::types::LogId;
 use crate::request::quota::{Quota, Space};
 use crate::runtime;
 use crate::store::{LogStore, StateStore};
@@ -47,7 +48,7 @@ pub(crate) async fn watch(
     keep_entries: u64,
 ) {
     let metrics = raft.metrics();
-    let trim = Trim { keep_entries, bytes_in: |range| log.bytes_in(range) };
+    let limits = Limits { keep_entries, bytes_in: |range| log.bytes_in(range) };
     let mut asked = 0;
     loop {
         let is_low = quota.space().is_some_and(|disk| disk.is_low);
@@ -55,8 +56,8 @@ pub(crate) async fn watch(
         let metrics = metrics.borrow_watched().clone();
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let snapshot = index(metrics.snapshot);
-        let bytes_max = quota.space().map_or(LOG_BYTES_MAX, |disk| trim.bytes_max(disk));
-        if trim.is_snapshot_due(snapshot, bytes_max) && raft.trigger().snapshot().await.is_err() {
+        let bytes_max = quota.space().map_or(LOG_BYTES_MAX, |disk| limits.bytes_max(disk));
+        if limits.is_snapshot_due(snapshot, bytes_max) && raft.trigger().snapshot().await.is_err() {
             return;
         }
         let Some(durable) = durable(snapshot, state.synced_index()) else { continue };
@@ -70,7 +71,7 @@ pub(crate) async fn watch(
             let has = matched.as_ref().and_then(|matched| *matched.get(&node)?);
             slowest = slowest.min(has.filter(|_| silence <= SILENCE_MAX).unwrap_or(u64::MAX));
         }
-        let Some(purgeable) = trim.purgeable(durable, bytes_max, slowest) else { continue };
+        let Some(purgeable) = limits.purgeable(durable, bytes_max, slowest) else { continue };
         let hold = if let Some(matched) = matched {
             transfers.hold(runtime::now(), &matched, purgeable)
         } else {
@@ -97,13 +98,13 @@ fn durable(snapshot: Option<u64>, synced: u64) -> Option<u64> {
 }
 
 /// The limits of one log.
-struct Trim<F> {
+struct Limits<F> {
     keep_entries: u64,
     /// How many bytes the entries of a range take.
     bytes_in: F,
 }
 
-impl<F: Fn(Range<u64>) -> u64> Trim<F> {
+impl<F: Fn(Range<u64>) -> u64> Limits<F> {
     /// The limit on this disk. The two parts of the log take at most half of the space above the floor, so the
     /// log has shrunk before the disk is low.
     fn bytes_max(&self, disk: Space) -> u64 {
@@ -146,31 +147,31 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// A log of so many entries of one size, of which 10,000 are to be kept.
-    fn log(entries: u64, entry_bytes: u64) -> Trim<impl Fn(Range<u64>) -> u64> {
+    fn log(entries: u64, entry_bytes: u64) -> Limits<impl Fn(Range<u64>) -> u64> {
         let bytes_in = move |range: Range<u64>| {
             range.end.min(entries).saturating_sub(range.start) * entry_bytes
         };
-        Trim { keep_entries: 10_000, bytes_in }
+        Limits { keep_entries: 10_000, bytes_in }
     }
 
     // G9
     #[test]
     fn small_entries_are_kept_by_number() {
-        let trim = log(100_000, 100);
-        assert!(!trim.is_snapshot_due(None, LOG_BYTES_MAX));
+        let limits = log(100_000, 100);
+        assert!(!limits.is_snapshot_due(None, LOG_BYTES_MAX));
         for (snapshot, upto) in [(50_000, Some(40_000)), (10_000, Some(0)), (9_999, None)] {
-            assert_eq!(trim.purgeable(snapshot, LOG_BYTES_MAX, 0), upto);
+            assert_eq!(limits.purgeable(snapshot, LOG_BYTES_MAX, 0), upto);
         }
     }
 
     // G9
     #[test]
     fn large_entries_are_kept_by_bytes() {
-        let trim = log(1000, MIB);
-        assert!(trim.is_snapshot_due(Some(999 - 128), LOG_BYTES_MAX));
-        assert!(!trim.is_snapshot_due(Some(1000 - 128), LOG_BYTES_MAX));
+        let limits = log(1000, MIB);
+        assert!(limits.is_snapshot_due(Some(999 - 128), LOG_BYTES_MAX));
+        assert!(!limits.is_snapshot_due(Some(1000 - 128), LOG_BYTES_MAX));
         for (snapshot, upto) in [(900, Some(900 - 128)), (128, Some(0)), (127, None)] {
-            assert_eq!(trim.purgeable(snapshot, LOG_BYTES_MAX, 0), upto);
+            assert_eq!(limits.purgeable(snapshot, LOG_BYTES_MAX, 0), upto);
         }
     }
 

@@ -12,6 +12,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::monitoring::alarm;
+use crate::monitoring::words::millis;
 use crate::request::leadership::{Lead, Leader, SILENT_TRIPS};
 use crate::request::node::Node;
 
@@ -105,7 +106,7 @@ impl Node {
             Leader::Other(id) => distances.trips(*id, SILENT_TRIPS),
             Leader::None | Leader::Me(_) => distances.patience_for_any(Duration::ZERO, 2),
         };
-        self.config.election_max_ms.max(u64::try_from(far.as_millis()).unwrap_or(u64::MAX))
+        self.config.election_max_ms.max(millis(far))
     }
 
     /// Whether a node that hears its leader can also send it calls, and answer from its own state.

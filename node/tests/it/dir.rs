@@ -5,14 +5,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use holdfast_node::store::{DataDir, DirError, Identity, LogStore, Place, StateStore, sync};
+use holdfast_node::store::{Identity, LogStore, Place, StateStore, sync};
 
-fn open(path: &Path) -> Result<DataDir, DirError> {
-    DataDir::open(path, Arc::new(|_: &str| {}))
-}
+use super::open_dir as open;
 
 fn identity() -> Identity {
     Identity {

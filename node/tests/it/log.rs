@@ -3,25 +3,16 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
-use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_node::store::{DataDir, Done, LogStart, LogStore};
+use holdfast_node::store::{LogStart, LogStore};
 
-const SOON: Duration = Duration::from_secs(60);
+use super::{SOON, open_dir, wait};
 
 fn open(path: &Path) -> (LogStore, LogStart) {
-    let dir = DataDir::open(path, Arc::new(|_: &str| {})).expect("open the directory");
+    let dir = open_dir(path).expect("open the directory");
     LogStore::open(&dir, 0).expect("open the log")
-}
-
-/// Runs a call and waits for its answer.
-fn wait(call: impl FnOnce(Done)) -> io::Result<()> {
-    let (send, receive) = mpsc::channel();
-    call(Box::new(move |answer| drop(send.send(answer))));
-    receive.recv_timeout(SOON).expect("an answer")
 }
 
 fn entries(indexes: std::ops::Range<u64>) -> Vec<(u64, Bytes)> {

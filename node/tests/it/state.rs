@@ -5,22 +5,14 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc;
-use std::time::Duration;
 
-use holdfast_node::store::{BodyChange, DataDir, Done, Hash, Row, RowChange, StateStore};
+use holdfast_node::store::{BodyChange, Hash, Row, RowChange, StateStore};
 
-const SOON: Duration = Duration::from_secs(60);
+use super::{SOON, open_dir, wait};
 
 fn open(path: &Path) -> (StateStore, Vec<Row>) {
-    let dir = DataDir::open(path, Arc::new(|_: &str| {})).expect("open the directory");
+    let dir = open_dir(path).expect("open the directory");
     StateStore::open(&dir).expect("open the state")
-}
-
-fn wait(call: impl FnOnce(Done)) -> io::Result<()> {
-    let (send, receive) = mpsc::channel();
-    call(Box::new(move |answer| drop(send.send(answer))));
-    receive.recv_timeout(SOON).expect("an answer")
 }
 
 fn row(key: &str, value: &[u8]) -> Row {
@@ -415,7 +407,7 @@ fn a_crash_between_the_steps_of_an_install_leaves_the_old_state_or_the_new() {
 fn a_state_that_was_used_and_is_gone_is_not_begun_anew() {
     let (before, _) = before_and_after();
     fs::remove_dir_all(before.path().join("state-1")).expect("remove");
-    let dir = DataDir::open(before.path(), Arc::new(|_: &str| {})).expect("open");
+    let dir = open_dir(before.path()).expect("open");
     let error = StateStore::open(&dir).err().expect("refused");
     assert_eq!(error.code(), "store-missing");
     assert!(error.help().contains("join a new one"), "{}", error.help());

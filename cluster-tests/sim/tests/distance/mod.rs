@@ -33,6 +33,12 @@ async fn work(world: &Arc<World>, node: u64) -> Duration {
     took
 }
 
+/// Ends a node without closing its connections, so that only the election timeout can replace it.
+fn switch_off(world: &World, id: u64) {
+    world.ids().into_iter().for_each(|other| world.cut(id, other));
+    world.crash(id);
+}
+
 async fn settled_leader(world: &Arc<World>) -> (u64, u64) {
     work(world, 1).await;
     let leader = world.leader().unwrap();
@@ -57,7 +63,7 @@ fn a_delay_that_begins_causes_no_election_and_a_dead_leader_is_replaced() {
             // Idle, only heartbeats keep the term.
             sim::sleep(ms(3_000)).await;
             assert_eq!(settled_leader(world).await, (leader, term), "{far:?} at {round_trip:?}");
-            world.crash(leader);
+            switch_off(world, leader);
             let took = work(world, leader % 3 + 1).await;
             assert!(took < 12 * round_trip + ms(1_000), "{far:?} at {round_trip:?}: {took:?}");
         });
@@ -69,9 +75,20 @@ fn a_far_node_does_not_slow_the_election_between_near_ones() {
     story(5, async |world| {
         place(world, &[2], FARTHEST);
         sim::sleep(ms(4_000)).await;
-        world.crash(settled_leader(world).await.0);
+        switch_off(world, settled_leader(world).await.0);
         let took = work(world, 3).await;
         assert!(took < ms(800), "{took:?}");
+    });
+}
+
+#[test]
+fn a_leader_whose_process_ends_is_replaced_before_the_election_timeout() {
+    story(3, async |world| {
+        sim::sleep(ms(2_000)).await;
+        let (leader, _) = settled_leader(world).await;
+        world.crash(leader);
+        let took = work(world, leader % 3 + 1).await;
+        assert!(took < ms(150), "{took:?}");
     });
 }
 

@@ -13,7 +13,6 @@ use holdfast_proto::secrets::sha256;
 use tonic::{Code, Status};
 
 use super::link::{self, Link, Pass, Proof};
-use crate::grpc::Calls;
 use crate::grpc::header::is_grpc;
 use crate::grpc::status::to_stranger;
 use crate::request::node::Node;
@@ -39,11 +38,6 @@ pub(crate) enum Who {
 }
 
 impl Caller {
-    /// Of a request; `None` if the node was not secured when it arrived.
-    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Option<Arc<Caller>> {
-        request.extensions().get().cloned()
-    }
-
     pub(crate) fn credential(&self) -> Option<&Credential> {
         if let Who::Client(credential) = &self.who { Some(credential) } else { None }
     }
@@ -81,18 +75,14 @@ pub(crate) async fn identify(
     if !node.peers.security().is_secured() {
         link.passed(Pass::Unsecured);
     } else if !is_probe(path) || secret(request.headers()).is_some() {
-        let calls = Calls(node);
-        match admit(&calls, &link, path, secret(request.headers())).await {
+        let secret = secret(request.headers());
+        match admit(&node, &link, path, secret).await {
             Ok(who) => {
-                let token = secret(request.headers()).as_ref().map(trust::id_of);
-                request.extensions_mut().insert(Arc::new(Caller {
-                    who,
-                    token,
-                    link: Arc::clone(&link),
-                }))
+                let (token, link) = (secret.as_ref().map(trust::id_of), Arc::clone(&link));
+                request.extensions_mut().insert(Arc::new(Caller { who, token, link }))
             }
             Err(status) => {
-                calls.0.counters.refused(reason(&status));
+                node.counters.refused(reason(&status));
                 audit::refused(link.remote.ip(), status.message());
                 return refusal(request.headers(), status);
             }
@@ -115,7 +105,7 @@ fn is_probe(path: &str) -> bool {
 }
 
 async fn admit(
-    calls: &Calls,
+    node: &Node,
     link: &Link,
     path: &str,
     secret: Option<SecretHash>,
@@ -124,18 +114,14 @@ async fn admit(
         return Err(tls_required());
     }
     let key = link.key().filter(|_| path == JOIN);
-    let mut found = calls.checked(find(&calls.0, secret, key))?;
+    let mut found = node.checked(find(node, secret, key))?;
     if let (None, Some(token)) = (&found, &secret) {
-        link.cut_if_retired(&calls.0.applied.state(), trust::id_of(token));
+        link.cut_if_retired(&node.applied.state(), trust::id_of(token));
         // This node may only be behind.
-        calls.0.read(false, runtime::now() + calls.0.reads.round_max()).await.map_err(|_| {
-            to_stranger(
-                Code::Unavailable,
-                "NO_LEADER",
-                "this node does not know the token, and has no leader to ask",
-            )
-        })?;
-        found = calls.checked(find(&calls.0, secret, key))?;
+        let message = "this node does not know the token, and has no leader to ask";
+        let read = node.read(false, runtime::now() + node.reads.round_max()).await;
+        read.map_err(|_| to_stranger(Code::Unavailable, "NO_LEADER", message))?;
+        found = node.checked(find(node, secret, key))?;
     }
     let who = found.ok_or_else(|| match secret {
         Some(_) => unknown_token(),

@@ -6,102 +6,70 @@ use futures::future::{BoxFuture, FutureExt as _};
 use holdfast_machine::owners::Owned;
 use holdfast_machine::trust::{self, Role};
 use holdfast_machine::{Refusal, State, locks};
-use holdfast_proto::v1;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 
 use super::caller::{self, Caller};
 use super::rules::{Needs, Rule, Ruled, quoted};
-use crate::grpc::{Calls, header};
+use crate::grpc::call::Call;
+use crate::request::node::Node;
 use crate::runtime::Instant;
 use crate::security::audit;
 
-/// A service whose calls are checked first.
-pub(crate) struct Guarded<S>(pub(crate) S);
-
-type Answer<'a, A> = BoxFuture<'a, Result<Response<A>, Status>>;
-
-// The signatures are those that `async_trait` makes, so that a node that is not secured boxes no future twice.
-macro_rules! guard {
-    ($module:ident::$service:ident
-        $($name:literal $method:ident($request:ty) -> $response:ty $(, $stream:ident)?;)*) => {
-        impl<S: v1::$module::$service + AsRef<Calls>> v1::$module::$service for Guarded<S> {$(
-            $(type $stream = S::$stream;)?
-
-            fn $method<'a: 'b, 'b>(&'a self, request: Request<$request>) -> Answer<'b, $response>
-            where
-                Self: 'b,
-            {
-                let calls = self.0.as_ref();
-                let deadline = || header::deadline(request.metadata());
-                let check = calls.demand($name, Caller::of(&request), request.get_ref(), deadline);
-                // It does nothing until it is polled.
-                let answer = self.0.$method(request);
-                match check {
-                    Some(check) => check.before(answer),
-                    None => answer,
-                }
-            }
-        )*}
-    };
-}
-
-holdfast_proto::for_each_service!(guard);
-
 /// The check of one call, or of one message of a stream.
 pub(crate) struct Check {
-    calls: Calls,
+    node: Arc<Node>,
     name: &'static str,
     caller: Option<Arc<Caller>>,
     rule: Rule,
     deadline: Instant,
 }
 
-impl Calls {
-    /// The check that a message has to pass; `None` if this node is not secured.
-    pub(crate) fn demand(
-        &self,
-        name: &'static str,
-        caller: Option<Arc<Caller>>,
-        message: &impl Ruled,
-        deadline: impl FnOnce() -> Instant,
-    ) -> Option<Check> {
-        let check = || Check {
-            calls: self.clone(),
-            name,
-            caller,
-            rule: message.rule(),
-            deadline: deadline(),
-        };
-        self.0.peers.security().is_secured().then(check)
+/// Runs `serve` if the call passes the rule of its request.
+pub(crate) async fn guarded<Q: Ruled, A>(
+    name: &'static str,
+    call: Call,
+    request: Q,
+    serve: impl AsyncFnOnce(Call, Q) -> Result<A, Status>,
+) -> Result<A, Status> {
+    let check = Check::of_call(&call, name, &request);
+    if let Some(check) = &check {
+        check.run().await?;
+        check.audit();
     }
+    let answer = serve(call, request).await;
+    if let Some(check) = check.filter(|check| check.rule.needs == Needs::Reader) {
+        // The read may have waited for this node to catch up with the removal of its caller.
+        check.check_present(&check.node.applied.state())?;
+    }
+    answer
+}
 
-    /// Whether a caller has the role and the namespace for a read. A no is neither logged nor counted.
-    pub(crate) fn may_read(&self, caller: Option<&Caller>, request: &impl Ruled) -> bool {
-        let Some(caller) = caller else { return !self.0.peers.security().is_secured() };
-        let Rule { needs, namespace, .. } = request.rule();
-        let is_within = |credential| namespace.iter().all(|name| has_access(credential, name));
-        has_role(needs, caller).0 && caller.credential().is_some_and(is_within)
-    }
+/// Whether a caller has the role and the namespace for a read. A denial is neither logged nor counted.
+pub(crate) fn may_read(node: &Node, caller: Option<&Caller>, request: &impl Ruled) -> bool {
+    let Some(caller) = caller else { return !node.peers.security().is_secured() };
+    let Rule { needs, namespace, .. } = request.rule();
+    let is_within = |credential| namespace.iter().all(|name| has_access(credential, name));
+    has_role(needs, caller).0 && caller.credential().is_some_and(is_within)
+}
 
-    /// The part of the check that needs no request.
-    pub(crate) fn admit_role(
-        &self,
-        name: &str,
-        needs: Needs,
-        caller: &Caller,
-    ) -> Result<(), Status> {
-        let checked = self.check_role(name, needs, caller);
-        checked.inspect_err(|status| audit::refused(caller, status.message()))
-    }
+/// The part of the check that needs no request.
+pub(crate) fn admit_role(
+    node: &Node,
+    name: &str,
+    needs: Needs,
+    caller: &Caller,
+) -> Result<(), Status> {
+    let checked = check_role(node, name, needs, caller);
+    checked.inspect_err(|status| audit::refused(caller, status.message()))
+}
 
-    fn check_role(&self, name: &str, needs: Needs, caller: &Caller) -> Result<(), Status> {
-        let (is_allowed, needs) = has_role(needs, caller);
-        is_allowed.then_some(()).ok_or_else(|| self.forbidden(name, &format!("it needs {needs}")))
-    }
+fn check_role(node: &Node, name: &str, needs: Needs, caller: &Caller) -> Result<(), Status> {
+    let (is_allowed, needs) = has_role(needs, caller);
+    is_allowed.then_some(()).ok_or_else(|| forbidden(node, name, &format!("it needs {needs}")))
+}
 
-    fn forbidden(&self, name: &str, why: &str) -> Status {
-        self.0.rejected(Code::PermissionDenied, "FORBIDDEN", format!("{name} is forbidden: {why}"))
-    }
+fn forbidden(node: &Node, name: &str, why: &str) -> Status {
+    node.rejected(Code::PermissionDenied, "FORBIDDEN", format!("{name} is forbidden: {why}"))
 }
 
 /// Whether a caller has the role, and what it needs, in words.
@@ -126,18 +94,27 @@ fn has_access(credential: &trust::Credential, namespace: &String) -> bool {
 }
 
 impl Check {
-    fn before<'a, A: 'a>(self, answer: Answer<'a, A>) -> Answer<'a, A> {
-        async move {
-            self.run().await?;
-            self.audit();
-            let answer = answer.await;
-            if self.rule.needs == Needs::Reader {
-                // The read may have waited for this node to catch up with the removal of its caller.
-                self.check_present(&self.calls.0.applied.state())?;
-            }
-            answer
-        }
-        .boxed()
+    /// The check that a message has to pass; `None` if this node is not secured.
+    pub(crate) fn new(
+        node: &Arc<Node>,
+        name: &'static str,
+        caller: Option<Arc<Caller>>,
+        message: &impl Ruled,
+        deadline: impl FnOnce() -> Instant,
+    ) -> Option<Check> {
+        let check = || Check {
+            node: Arc::clone(node),
+            name,
+            caller,
+            rule: message.rule(),
+            deadline: deadline(),
+        };
+        node.peers.security().is_secured().then(check)
+    }
+
+    /// Like `new`, with the caller and the deadline of `call`.
+    pub(crate) fn of_call(call: &Call, name: &'static str, message: &impl Ruled) -> Option<Check> {
+        Check::new(&call.node, name, call.caller.clone(), message, || call.deadline())
     }
 
     pub(crate) async fn run(&self) -> Result<(), Status> {
@@ -162,8 +139,8 @@ impl Check {
     }
 
     async fn decide(&self, caller: &Caller) -> Result<(), Status> {
-        let (rule, node) = (&self.rule, &self.calls.0);
-        self.calls.check_role(self.name, rule.needs, caller)?;
+        let (rule, node) = (&self.rule, &self.node);
+        check_role(node, self.name, rule.needs, caller)?;
         let Some(credential) = caller.credential() else { return Ok(()) };
         let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
         if rule.needs == Needs::Admin && !rule.is_local {
@@ -189,7 +166,7 @@ impl Check {
             (&rule.grant, &rule.namespace, is_bound)
         {
             state = self.newest().await?;
-            let holder = self.calls.checked(locks::holder(&state, namespace, name, *token))?;
+            let holder = node.checked(locks::holder(&state, namespace, name, *token))?;
             owned = holder.map(|lease| (Owned::Lease, lease));
             self.check_issued(&state, *token)?;
         }
@@ -215,9 +192,9 @@ impl Check {
         number: u64,
         caller: u64,
     ) -> Result<(), Status> {
-        let node = &self.calls.0;
+        let node = &self.node;
         let foreign = || format!("{kind:?} {number} belongs to another credential").to_lowercase();
-        match (self.calls.checked(kind.owner(state, number))?, kind == Owned::Session) {
+        match (node.checked(kind.owner(state, number))?, kind == Owned::Session) {
             (Some(owner), _) if owner == caller => Ok(()),
             (Some(_), true) => Err(node.foreign_session(foreign())),
             // Nobody can renew it. After `trust renew`, this tells its holder to open a new one.
@@ -244,13 +221,13 @@ impl Check {
 
     // Boxed because it is rare, and would make the future of every call larger.
     fn newest(&self) -> BoxFuture<'_, Result<State, Status>> {
-        let node = &self.calls.0;
+        let node = &self.node;
         node.read(false, self.deadline)
             .map(|read| read.map_err(|failed| node.read_failed(failed)))
             .boxed()
     }
 
     fn forbidden(&self, why: &str) -> Status {
-        self.calls.forbidden(self.name, why)
+        forbidden(&self.node, self.name, why)
     }
 }

@@ -186,7 +186,7 @@ pub(crate) fn quoted(text: &str) -> String {
 
 impl Rule {
     fn within(self, namespace: &str) -> Rule {
-        Rule { namespace: Some(crate::grpc::namespace(namespace.to_owned())), ..self }
+        Rule { namespace: Some(crate::grpc::call::namespace(namespace.to_owned())), ..self }
     }
 
     fn in_session(self, context: Option<WriteContext>) -> Rule {

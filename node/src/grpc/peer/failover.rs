@@ -35,7 +35,7 @@ pub(crate) struct Failover(Arc<AtomicBool>);
 
 impl Failover {
     /// A stream of appends has ended that came from this process, as the leader of a term.
-    pub(crate) fn line_ended(&self, gate: &Gate, nonce: u64, led: LeaderId) {
+    pub(crate) fn stream_ended(&self, gate: &Gate, nonce: u64, led: LeaderId) {
         let Ok(node) = gate.node().cloned() else { return };
         if self.0.swap(true, Ordering::Relaxed) {
             return;

@@ -5,9 +5,10 @@
 //! refused, and remembered: who calls a node that belongs to no cluster takes it for somebody.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use axum::http::{HeaderValue, Response};
 use holdfast_machine::level;
 use holdfast_proto::peer;
 use tokio::sync::Notify;
@@ -17,7 +18,7 @@ use tonic::metadata::MetadataMap;
 use crate::raft::network::{Peers, keys, number};
 use crate::raft::roster::{Caller, Start};
 use crate::request::node::Node;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 use crate::security::Security;
 use crate::tasks::rejoin;
 
@@ -101,7 +102,7 @@ impl Gate {
         self.0.node.get().ok_or_else(|| Status::unavailable("this node is starting"))
     }
 
-    /// What is answered to a greeting, by whatever is behind the door by now.
+    /// The answer to a greeting. It says more as the start of the node proceeds.
     pub(crate) fn answer(&self, greeting: &peer::HelloRequest) -> peer::HelloResponse {
         if let Some(peers) = self.0.peers.get() {
             let answer = peers.roster().answer(greeting);
@@ -116,6 +117,15 @@ impl Gate {
         peer::HelloResponse { incarnation, nonce, level: level::KNOWN, ..Default::default() }
     }
 
+    /// Names this node in an answer, if it belongs to a cluster.
+    pub(crate) fn sign<B>(&self, mut response: Response<B>) -> Response<B> {
+        if let Some(own) = self.peers().map(Peers::own) {
+            response.headers_mut().insert(keys::NODE, HeaderValue::from(own.node_id));
+            response.headers_mut().insert(keys::INCARNATION, HeaderValue::from(own.incarnation));
+        }
+        response
+    }
+
     /// Takes note of a call to a node that belongs to no cluster yet.
     pub(crate) fn note(&self, caller: Caller) {
         let takes_us_for_a_member =
@@ -125,10 +135,6 @@ impl Gate {
             self.0.somebody_is.notify_waiters();
         }
     }
-}
-
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }
 
 /// The cluster that a caller belongs to; empty if it does not say.

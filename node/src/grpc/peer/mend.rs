@@ -45,16 +45,18 @@ pub(crate) fn start(node: &Arc<Node>) {
     });
 }
 
-/// Answers `Peer.Body`.
-pub(crate) async fn answer(node: &Node, request: &peer::BodyRequest) -> peer::BodyResponse {
-    let (state, _pin) = node.applied.pinned();
-    // The store would report any other body as missing.
-    let hash = request.hash.as_ref().try_into().ok().map(Hash);
-    let Some(hash) = hash.filter(|hash| is_named(node, &state, *hash)) else {
-        return peer::BodyResponse { body: None };
-    };
-    // The store reports its own damage and faults.
-    peer::BodyResponse { body: read(node, hash).await.ok().map(Bytes::from_owner) }
+impl Node {
+    /// Answers `Peer.Body`.
+    pub(super) async fn body_for_peer(&self, request: &peer::BodyRequest) -> peer::BodyResponse {
+        let (state, _pin) = self.applied.pinned();
+        // The store would report any other body as missing.
+        let hash = request.hash.as_ref().try_into().ok().map(Hash);
+        let Some(hash) = hash.filter(|hash| is_named(self, &state, *hash)) else {
+            return peer::BodyResponse { body: None };
+        };
+        // The store reports its own damage and faults.
+        peer::BodyResponse { body: read(self, hash).await.ok().map(Bytes::from_owner) }
+    }
 }
 
 /// A body of a pinned state, from another member if this node's copy is damaged. Blocks.

@@ -2,6 +2,8 @@
 
 mod failover;
 pub(crate) mod gate;
-pub(crate) mod join;
+#[cfg(not(feature = "sim"))]
 pub(crate) mod mend;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod routes;
 pub(crate) mod service;

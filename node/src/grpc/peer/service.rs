@@ -10,30 +10,29 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::http::{HeaderValue, Response as HttpResponse};
-use axum::middleware::{from_fn_with_state, map_response};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+#[cfg(feature = "sim")]
+use holdfast_machine::plant::{self, Plant};
 use holdfast_proto::peer;
 use holdfast_proto::peer::peer_server::{Peer, PeerServer};
 use openraft::raft::TransferLeaderRequest;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
-use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::failover::Failover;
 use super::gate::{self, Gate};
-use crate::grpc::access::peers::{self as access, Stranger};
-use crate::monitoring::alarm;
+#[cfg(not(feature = "sim"))]
+use crate::grpc::access::peers::Stranger;
 use crate::raft::convert;
-use crate::raft::network::{MESSAGE_BYTES_MAX, Peers, Received, keys};
+use crate::raft::network::{MESSAGE_BYTES_MAX, Peers, Received};
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::raft::roster::{Asks, Caller, Start, Unwelcome};
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
-use crate::runtime;
+use crate::runtime::{self, locked};
 use crate::tasks::rejoin;
 
 /// How long the process at a near member's address may take to say who it is.
@@ -41,30 +40,17 @@ const HELLO_MAX: Duration = Duration::from_millis(300);
 /// Answers to forwarded writes that wait for the connection.
 const ANSWERS_AHEAD: usize = 1024;
 
-/// Everything that other nodes may call. Each answer says who gives it.
-pub(crate) fn peer_routes(gate: &Gate) -> Routes {
+/// The service for the node behind a gate.
+pub(crate) fn new(gate: &Gate) -> PeerServer<PeerCalls> {
     let failover = Failover::default();
-    let calls = PeerCalls { gate: gate.clone(), known: Arc::default(), failover };
-    let service = PeerServer::new(calls)
+    PeerServer::new(PeerCalls { gate: gate.clone(), known: Arc::default(), failover })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let members_only = from_fn_with_state(gate.clone(), access::check);
-    let gate = gate.clone();
-    let sign = move |mut response: HttpResponse<axum::body::Body>| {
-        if let Some(peers) = gate.peers() {
-            let own = peers.own();
-            response.headers_mut().insert(keys::NODE, HeaderValue::from(own.node_id));
-            response.headers_mut().insert(keys::INCARNATION, HeaderValue::from(own.incarnation));
-        }
-        std::future::ready(response)
-    };
-    Routes::from(
-        Routes::new(service).into_axum_router().layer(map_response(sign)).layer(members_only),
-    )
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
+/// The handlers of all calls.
 #[derive(Clone)]
-struct PeerCalls {
+pub(crate) struct PeerCalls {
     gate: Gate,
     /// The newest start of each member whose process was made sure of.
     known: Arc<Mutex<BTreeMap<u64, Start>>>,
@@ -97,6 +83,10 @@ impl PeerCalls {
                 return Err(starting);
             }
         };
+        #[cfg(feature = "sim")]
+        if plant::is(Plant::TargetNotChecked) {
+            return Ok(node);
+        }
         let leads = matches!(node.lead.borrow().leader, Leader::Me(_));
         node.peers.roster().admit(&caller, asks, leads).map_err(unwelcome)?;
         self.make_sure(&node.peers, &caller).await.map_err(unwelcome)?;
@@ -106,7 +96,7 @@ impl PeerCalls {
     /// Makes sure that a new process of a member is no copy beside its original, and remembers it.
     async fn make_sure(&self, peers: &Peers, caller: &Caller) -> Result<(), Unwelcome> {
         let id = caller.node_id;
-        if self.known().get(&id) == Some(&caller.start) {
+        if locked(&self.known).get(&id) == Some(&caller.start) {
             return Ok(());
         }
         let Some(member) = peers.roster().member(id) else { return Ok(()) };
@@ -126,12 +116,8 @@ impl PeerCalls {
             })
             .await;
         }
-        self.known().insert(id, caller.start);
+        locked(&self.known).insert(id, caller.start);
         Ok(())
-    }
-
-    fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Start>> {
-        self.known.lock().expect("no code panics while it holds this lock")
     }
 
     /// Somebody says who it is, where it is, and what it has heard from this node.
@@ -176,6 +162,7 @@ impl Peer for PeerCalls {
         request: Request<peer::HelloRequest>,
     ) -> Result<Response<peer::HelloResponse>, Status> {
         let answer = self.gate.answer(request.get_ref());
+        #[cfg(not(feature = "sim"))]
         if let Some(stranger) = request.extensions().get::<Stranger>() {
             return stranger.answer(request.get_ref(), answer).map(Response::new);
         }
@@ -199,7 +186,7 @@ impl Peer for PeerCalls {
                 async move {
                     let Some(message) = messages.message().await.ok().flatten() else {
                         if let Some(led) = last {
-                            failover.line_ended(&gate, nonce, led);
+                            failover.stream_ended(&gate, nonce, led);
                         }
                         return None;
                     };
@@ -349,7 +336,7 @@ impl Peer for PeerCalls {
         request: Request<peer::BodyRequest>,
     ) -> Result<Response<peer::BodyResponse>, Status> {
         let node = self.check(request.metadata(), Asks::Other).await?;
-        Ok(Response::new(super::mend::answer(node, request.get_ref()).await))
+        Ok(Response::new(node.body_for_peer(request.get_ref()).await))
     }
 
     async fn report(
@@ -365,8 +352,7 @@ impl Peer for PeerCalls {
         request: Request<peer::EventsRequest>,
     ) -> Result<Response<peer::EventsResponse>, Status> {
         let node = self.check(request.metadata(), Asks::Other).await?;
-        node.applied.events.merge(request.into_inner().events);
-        Ok(Response::new(peer::EventsResponse { events: node.recent_events() }))
+        Ok(Response::new(node.events_for_peer(request.into_inner())))
     }
 
     async fn space(
@@ -374,17 +360,7 @@ impl Peer for PeerCalls {
         request: Request<peer::SpaceRequest>,
     ) -> Result<Response<peer::SpaceResponse>, Status> {
         let node = self.check(request.metadata(), Asks::Other).await?;
-        let space = node.look_at_disk().await.map_err(failed)?;
-        Ok(Response::new(peer::SpaceResponse {
-            free_bytes: space.free_bytes,
-            floor_bytes: space.floor_bytes,
-            low: space.is_low,
-            free_inodes: space.free_inodes,
-            floor_inodes: space.floor_inodes,
-            disk_waits_ms: u64::try_from(node.waits_for_disk().hangs.as_millis())
-                .unwrap_or(u64::MAX),
-            slow: node.alarms.is_raised(alarm::DISK_SLOW),
-        }))
+        node.space_for_peer().await.map(Response::new).map_err(failed)
     }
 }
 

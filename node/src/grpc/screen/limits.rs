@@ -90,5 +90,5 @@ pub(super) fn refusal(node: &Node, excess: &Excess) -> Status {
         OutOfBounds(field, min) => Refusal::OutOfBounds { field, actual, min, max: allowed },
         TooManyKeys => Refusal::TransactionTooLarge { field: Field::Keys, actual, allowed },
     };
-    node.refused(&refusal, node.applied.state().header().revision)
+    node.refused_now(&refusal)
 }

@@ -26,10 +26,12 @@ use prost::Message as _;
 use prost_types::FileDescriptorSet;
 use tonic::Status;
 
-use super::Calls;
 use super::access::caller::Caller;
+use super::access::guard;
 use super::access::rules::{Needs, Ruled};
+use super::call::Call;
 use crate::raft::network::MESSAGE_BYTES_MAX;
+use crate::request::node::Node;
 use crate::runtime;
 use count::{Excess, Shape};
 
@@ -59,11 +61,10 @@ pub(super) fn prepare() {
 }
 
 /// Checks the role of a call at the client port, and has each of its messages counted.
-pub(super) fn client_call(calls: &Calls, request: Request) -> Result<Request, Status> {
+pub(super) fn client_call(node: Arc<Node>, request: Request) -> Result<Request, Status> {
     let Some(screen) = SCREENS.get(request.uri().path()) else { return Ok(request) };
-    screen.check_role(calls, request.extensions().get())?;
-    let calls = calls.clone();
-    Ok(screen.counted(request, move |excess| limits::refusal(&calls.0, excess)))
+    screen.check_role(&node, request.extensions().get())?;
+    Ok(screen.counted(request, move |excess| limits::refusal(&node, excess)))
 }
 
 /// Has each message of a call at the peer port counted.
@@ -73,22 +74,17 @@ pub(super) fn peer_call(request: Request) -> Request {
 }
 
 /// Checks a call inside a pipeline.
-pub(super) async fn piped_call(
-    calls: &Calls,
-    caller: Option<&Arc<Caller>>,
-    path: &str,
-    message: &Bytes,
-) -> Result<(), Status> {
+pub(super) async fn piped_call(call: &Call, path: &str, message: &Bytes) -> Result<(), Status> {
     let Some(screen) = SCREENS.get(path) else { return Ok(()) };
-    screen.check_role(calls, caller)?;
-    screen.count(message, &|excess| limits::refusal(&calls.0, excess)).await
+    screen.check_role(&call.node, call.caller.as_ref())?;
+    screen.count(message, &|excess| limits::refusal(&call.node, excess)).await
 }
 
 impl Screen {
-    fn check_role(&self, calls: &Calls, caller: Option<&Arc<Caller>>) -> Result<(), Status> {
+    fn check_role(&self, node: &Node, caller: Option<&Arc<Caller>>) -> Result<(), Status> {
         // Only the calls of a secured node have a caller.
         let (Some((name, needs)), Some(caller)) = (self.role, caller) else { return Ok(()) };
-        calls.admit_role(name, needs, caller)
+        guard::admit_role(node, name, needs, caller)
     }
 
     /// Whether a request of this size is scanned. A very large one may have millions of fields, and tonic would

@@ -28,7 +28,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::grpc::access::caller::Caller;
-use crate::grpc::{Calls, namespace};
+use crate::grpc::access::guard::Check;
+use crate::grpc::call::{Call, namespace};
 use crate::request::node::Node;
 use crate::request::propose::{NotProposed, WriteFailed};
 use crate::runtime::{self, watch};
@@ -42,17 +43,17 @@ const SEND_MAX: Duration = Duration::from_secs(1);
 /// How long a stream stays without its first message.
 const FIRST_MESSAGE_MAX: Duration = Duration::from_secs(10);
 
-/// The answers of one stream.
-pub(crate) type Answers = ReceiverStream<Result<v1::AttachLeaseResponse, Status>>;
+pub(super) type AttachLeaseStream = ReceiverStream<Result<v1::AttachLeaseResponse, Status>>;
 
 /// Begins to follow a holder's stream.
-pub(crate) fn begin(
-    node: &Arc<Node>,
-    request: tonic::Request<Streaming<v1::AttachLeaseRequest>>,
-) -> Result<Answers, Status> {
+pub(super) async fn attach_lease(
+    call: Call,
+    messages: Streaming<v1::AttachLeaseRequest>,
+) -> Result<AttachLeaseStream, Status> {
+    let Call { node, caller, .. } = call;
     let closing = node.closing.subscribe();
     if *closing.borrow() {
-        return Err(stopping(node));
+        return Err(stopping(&node));
     }
     let permit = Arc::clone(&node.attachable).try_acquire_owned().map_err(|_| {
         let message =
@@ -60,8 +61,7 @@ pub(crate) fn begin(
         node.write_failed(WriteFailed::NotApplied { reason: NotProposed::Overloaded, message })
     })?;
     let (answers, taken) = mpsc::channel(1);
-    let (caller, messages) = (Caller::of(&request), request.into_inner());
-    let stream = Stream { node: Arc::clone(node), messages, answers, closing, _permit: permit };
+    let stream = Stream { node, messages, answers, closing, _permit: permit };
     runtime::spawn(stream.run(caller));
     Ok(ReceiverStream::new(taken))
 }
@@ -106,8 +106,7 @@ impl Stream {
             Heard::End | Heard::Break(_) => return,
         };
         let deadline = || runtime::now() + FIRST_MESSAGE_MAX;
-        if let Some(check) =
-            Calls(Arc::clone(&self.node)).demand("AttachLease", caller, &first, deadline)
+        if let Some(check) = Check::new(&self.node, "AttachLease", caller, &first, deadline)
             && let Err(status) = check.run().await
         {
             return self.end(status).await;
@@ -167,13 +166,8 @@ impl Stream {
         };
         let (namespace, lease) = (namespace(first.namespace.clone()), first.lease_id);
         let attached = Attached { namespace, lease, renewal: first.renewal, silence };
-        match attached.request().validate() {
-            Ok(()) => Ok(attached),
-            Err(refusal) => {
-                let revision = self.node.applied.state().header().revision;
-                Err(self.node.refused(&refusal, revision))
-            }
-        }
+        attached.request().validate().map_err(|refusal| self.node.refused_now(&refusal))?;
+        Ok(attached)
     }
 
     async fn answer(&mut self, renewal: u64) {

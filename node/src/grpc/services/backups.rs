@@ -3,15 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use holdfast_machine::{Command, Hash, State, backups};
+use holdfast_machine::{Hash, State, backups};
 use holdfast_proto::v1;
 use tokio::sync::{Semaphore, mpsc};
-use tonic::{Request, Response, Status};
 
-use super::feed::{self, Ended, Feed, Responses};
-use crate::grpc::Calls;
+use super::feed::{self, Feed};
+use crate::grpc::call::{Call, Result};
 use crate::grpc::peer::mend;
-use crate::request::node::Node;
 use crate::request::read::ReadFailed;
 use crate::runtime;
 use crate::store::backup::{self, Head};
@@ -19,60 +17,45 @@ use crate::store::backup::{self, Head};
 /// Each backup keeps a thread busy, and an old state in memory.
 static AT_ONCE: Semaphore = Semaphore::const_new(2);
 
-#[tonic::async_trait]
-impl v1::backups_server::Backups for Calls {
-    type TakeBackupStream = Responses<v1::TakeBackupResponse>;
+pub(super) type TakeBackupStream = feed::Responses<v1::TakeBackupResponse>;
 
-    async fn take_backup(
-        &self,
-        request: Request<v1::TakeBackupRequest>,
-    ) -> Result<Response<Self::TakeBackupStream>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.read(&metadata, request.read).await?;
-        let turn = AT_ONCE.try_acquire().map_err(|_| self.0.read_failed(ReadFailed::Overloaded))?;
-        // At least as new as the state that was just confirmed.
-        let (state, pin) = self.0.applied.pinned();
-        let node = Arc::clone(&self.0);
-        Ok(Response::new(feed::stream(&self.0, "backup", |feed| async move {
-            let _held = (turn, pin);
-            send(&node, state, &feed).await
-        })))
-    }
+pub(super) async fn take_backup(
+    call: Call,
+    request: v1::TakeBackupRequest,
+) -> Result<TakeBackupStream> {
+    call.read(request.read).await?;
+    let permit =
+        AT_ONCE.try_acquire().map_err(|_| call.node.read_failed(ReadFailed::Overloaded))?;
+    // At least as new as the state that was just confirmed.
+    let (state, pin) = call.node.applied.pinned();
+    Ok(feed::stream(call.node, "backup", |feed| async move {
+        let _held = (permit, pin);
+        send(&feed, state).await
+    }))
+}
 
-    async fn note_backup(
-        &self,
-        request: Request<v1::NoteBackupRequest>,
-    ) -> Result<Response<v1::NoteBackupResponse>, Status> {
-        let note = holdfast_machine::Request {
-            origin: None,
-            command: Command::Backups(backups::Command::Note),
-        };
-        let header = Some(self.carry_out(request.metadata(), note).await?.header);
-        Ok(Response::new(v1::NoteBackupResponse { header }))
-    }
+pub(super) async fn note_backup(
+    call: Call,
+    _: v1::NoteBackupRequest,
+) -> Result<v1::NoteBackupResponse> {
+    let (_, header) = call.write_without_session(backups::Command::Note).await?;
+    Ok(v1::NoteBackupResponse { header })
+}
 
-    async fn get_last_backup(
-        &self,
-        request: Request<v1::GetLastBackupRequest>,
-    ) -> Result<Response<v1::GetLastBackupResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let state = self.read(&metadata, request.read).await?;
-        let unix_ms = self.checked(backups::last_wall_ms(&state))?;
-        Ok(Response::new(v1::GetLastBackupResponse {
-            header: Some(self.0.header_of(&state)),
-            unix_ms,
-        }))
-    }
+pub(super) async fn get_last_backup(
+    call: Call,
+    request: v1::GetLastBackupRequest,
+) -> Result<v1::GetLastBackupResponse> {
+    let state = call.read(request.read).await?;
+    let unix_ms = call.node.checked(backups::last_wall_ms(&state))?;
+    Ok(v1::GetLastBackupResponse { header: call.header(&state), unix_ms })
 }
 
 /// Returns only when the writing thread has ended, so that the caller's pin outlives it.
-async fn send(
-    node: &Arc<Node>,
-    state: State,
-    feed: &Feed<v1::TakeBackupResponse>,
-) -> Result<(), Ended> {
+async fn send(feed: &Feed<v1::TakeBackupResponse>, state: State) -> Result<()> {
+    let node = &feed.node;
     let head = Head::of(&node.peers.own().cluster_id, &state, runtime::wall_ms());
-    let (header, total_bytes) = (feed.header_of(&state), head.state_bytes);
+    let (header, total_bytes) = (node.header_of(&state), head.state_bytes);
     let part = &|data, done_bytes: u64, is_last| v1::TakeBackupResponse {
         header: Some(header.clone()),
         data,
@@ -90,12 +73,10 @@ async fn send(
         while let Some((data, done)) = unsent.recv().await {
             feed.send(part(data, done, false)).await?;
         }
-        Ok(())
+        Result::<()>::Ok(())
     };
     let (written, sent) = futures::join!(writing, sending);
     sent?;
-    match written {
-        Ok(()) => feed.send(part(Vec::new(), total_bytes, true)).await,
-        Err(error) => Err(feed.fail(node.backup_failed(&error)).await),
-    }
+    written.map_err(|error| node.backup_failed(&error))?;
+    feed.send(part(Vec::new(), total_bytes, true)).await
 }

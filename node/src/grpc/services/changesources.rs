@@ -1,12 +1,152 @@
 //! The service `ChangeSources`.
 
-use holdfast_machine::changesources::{self, Command};
-use holdfast_machine::{Command as Any, Reply};
+use holdfast_machine::changesources::{self, Command, Reply};
 use holdfast_proto::v1;
-use holdfast_proto::v1::change_sources_server::ChangeSources as Service;
-use tonic::{Request, Response, Status};
 
-use crate::grpc::{Answered, Calls, foreign, namespace};
+use crate::grpc::call::{Call, Result, namespace};
+use crate::grpc::connector::unexpected;
+
+pub(super) async fn find_change_source_id(
+    call: Call,
+    request: v1::FindChangeSourceIdRequest,
+) -> Result<v1::FindChangeSourceIdResponse> {
+    let (namespace, name) = (namespace(request.namespace), request.name);
+    // The id of a change source never changes, so any node that knows it may answer.
+    let here = call.node.applied.state();
+    let known = call.node.checked(changesources::find(&here, &namespace, &name))?;
+    if let Some(changesource_id) = known {
+        return Ok(v1::FindChangeSourceIdResponse { header: call.header(&here), changesource_id });
+    }
+    let (reply, header) = call.write(request.context, Command::FindId { namespace, name }).await?;
+    let Reply::Id(changesource_id) = reply else {
+        return Err(unexpected(reply));
+    };
+    Ok(v1::FindChangeSourceIdResponse { header, changesource_id })
+}
+
+pub(super) async fn set_change_source_master(
+    call: Call,
+    request: v1::SetChangeSourceMasterRequest,
+) -> Result<v1::SetChangeSourceMasterResponse> {
+    use v1::set_change_source_master_response::Outcome;
+    let (namespace, changesource) = (namespace(request.namespace), request.changesource_id);
+    let command = Command::SetMaster { namespace, changesource, master: request.master_id };
+    let (reply, header) = call.write(request.context, command).await?;
+    let outcome = Some(match reply {
+        Reply::Granted { token } => Outcome::Token(token),
+        Reply::Unset => Outcome::Token(0),
+        Reply::AlreadyClaimed(holder) => Outcome::AlreadyClaimed(claimant(holder)),
+        Reply::Id(_)
+        | Reply::Released(_)
+        | Reply::Waiting { .. }
+        | Reply::Stopped(_)
+        | Reply::GroupSet(_) => return Err(unexpected(reply)),
+    });
+    Ok(v1::SetChangeSourceMasterResponse { header, outcome })
+}
+
+pub(super) async fn get_change_source(
+    call: Call,
+    request: v1::GetChangeSourceRequest,
+) -> Result<v1::GetChangeSourceResponse> {
+    let state = call.read(request.read).await?;
+    let (namespace, id) = (namespace(request.namespace), request.changesource_id);
+    let found = call.node.checked(changesources::get(&state, &namespace, id))?;
+    let queue = request.with_line.then(|| changesources::waiting(&state, &namespace, id));
+    Ok(v1::GetChangeSourceResponse {
+        header: call.header(&state),
+        changesource: found.map(changesource),
+        line: call.node.checked(queue.transpose())?.map(|lease_ids| v1::Line { lease_ids }),
+    })
+}
+
+pub(super) async fn list_change_sources(
+    call: Call,
+    request: v1::ListChangeSourcesRequest,
+) -> Result<v1::ListChangeSourcesResponse> {
+    let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
+    let found = changesources::list(&state, &namespace, request.active, request.master_id);
+    let changesources = call.node.checked(found)?.into_iter().map(changesource).collect();
+    Ok(v1::ListChangeSourcesResponse { header: call.header(&state), changesources })
+}
+
+pub(super) async fn claim(call: Call, request: v1::ClaimRequest) -> Result<v1::ClaimResponse> {
+    use v1::claim_response::Outcome;
+    let (namespace, changesource) = (namespace(request.namespace), request.changesource_id);
+    let command = Command::Claim { namespace, changesource, lease: request.lease_id };
+    let (reply, header) = call.write(request.context, command).await?;
+    let outcome = Some(match reply {
+        Reply::Granted { token } => Outcome::Token(token),
+        Reply::AlreadyClaimed(holder) => Outcome::AlreadyClaimed(claimant(holder)),
+        Reply::Id(_)
+        | Reply::Unset
+        | Reply::Released(_)
+        | Reply::Waiting { .. }
+        | Reply::Stopped(_)
+        | Reply::GroupSet(_) => return Err(unexpected(reply)),
+    });
+    Ok(v1::ClaimResponse { header, outcome })
+}
+
+pub(super) async fn release(
+    call: Call,
+    request: v1::ReleaseRequest,
+) -> Result<v1::ReleaseResponse> {
+    let (namespace, changesource) = (namespace(request.namespace), request.changesource_id);
+    let command = Command::Release { namespace, changesource, token: request.token };
+    let (reply, header) = call.write(request.context, command).await?;
+    let Reply::Released(released) = reply else {
+        return Err(unexpected(reply));
+    };
+    Ok(v1::ReleaseResponse { header, released })
+}
+
+pub(super) async fn await_claim(
+    call: Call,
+    request: v1::AwaitClaimRequest,
+) -> Result<v1::AwaitClaimResponse> {
+    use v1::await_claim_response::Outcome;
+    let (namespace, changesource) = (namespace(request.namespace), request.changesource_id);
+    let command = Command::Await { namespace, changesource, lease: request.lease_id };
+    let (reply, header) = call.write(request.context, command).await?;
+    let outcome = Some(match reply {
+        Reply::Granted { token } => Outcome::Token(token),
+        Reply::Waiting { ahead } => Outcome::Waiting(v1::Waiting { ahead }),
+        Reply::Id(_)
+        | Reply::Unset
+        | Reply::AlreadyClaimed(_)
+        | Reply::Released(_)
+        | Reply::Stopped(_)
+        | Reply::GroupSet(_) => return Err(unexpected(reply)),
+    });
+    Ok(v1::AwaitClaimResponse { header, outcome })
+}
+
+pub(super) async fn stop_awaiting(
+    call: Call,
+    request: v1::StopAwaitingRequest,
+) -> Result<v1::StopAwaitingResponse> {
+    let (namespace, changesource) = (namespace(request.namespace), request.changesource_id);
+    let command = Command::StopAwaiting { namespace, changesource, lease: request.lease_id };
+    let (reply, header) = call.write(request.context, command).await?;
+    let Reply::Stopped(waited) = reply else {
+        return Err(unexpected(reply));
+    };
+    Ok(v1::StopAwaitingResponse { header, waited })
+}
+
+pub(super) async fn set_group(
+    call: Call,
+    request: v1::SetGroupRequest,
+) -> Result<v1::SetGroupResponse> {
+    let (namespace, changesource) = (namespace(request.namespace), request.changesource_id);
+    let command = Command::SetGroup { namespace, changesource, group: request.group };
+    let (reply, header) = call.write(request.context, command).await?;
+    let Reply::GroupSet(changed) = reply else {
+        return Err(unexpected(reply));
+    };
+    Ok(v1::SetGroupResponse { header, changed })
+}
 
 fn claimant(claimant: changesources::Claimant) -> v1::Claimant {
     v1::Claimant {
@@ -24,204 +164,5 @@ fn changesource(source: changesources::ChangeSource) -> v1::ChangeSource {
         name: source.name,
         claimant: source.claimant.map(claimant),
         group: source.group.unwrap_or_default(),
-    }
-}
-
-#[tonic::async_trait]
-impl Service for Calls {
-    async fn find_change_source_id(
-        &self,
-        request: Request<v1::FindChangeSourceIdRequest>,
-    ) -> Result<Response<v1::FindChangeSourceIdResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let (namespace, name) = (namespace(request.namespace), request.name);
-        // A change source keeps its id for ever, so whoever knows it may say so.
-        let here = self.0.applied.state();
-        if let Some(changesource_id) =
-            self.checked(changesources::find(&here, &namespace, &name))?
-        {
-            let header = Some(self.0.header_of(&here));
-            return Ok(Response::new(v1::FindChangeSourceIdResponse { header, changesource_id }));
-        }
-        let command = Any::ChangeSources(Command::FindId { namespace, name });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::ChangeSources(changesources::Reply::Id(changesource_id)) = reply else {
-            return Err(foreign(&reply));
-        };
-        let header = Some(header);
-        Ok(Response::new(v1::FindChangeSourceIdResponse { header, changesource_id }))
-    }
-
-    async fn set_change_source_master(
-        &self,
-        request: Request<v1::SetChangeSourceMasterRequest>,
-    ) -> Result<Response<v1::SetChangeSourceMasterResponse>, Status> {
-        use v1::set_change_source_master_response::Outcome;
-        let (metadata, _, request) = request.into_parts();
-        let command = Any::ChangeSources(Command::SetMaster {
-            namespace: namespace(request.namespace),
-            changesource: request.changesource_id,
-            master: request.master_id,
-        });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::ChangeSources(reply) = reply else { return Err(foreign(&reply)) };
-        let outcome = match reply {
-            changesources::Reply::Granted { token } => Outcome::Token(token),
-            changesources::Reply::Unset => Outcome::Token(0),
-            changesources::Reply::AlreadyClaimed(holder) => {
-                Outcome::AlreadyClaimed(claimant(holder))
-            }
-            reply @ (changesources::Reply::Id(_)
-            | changesources::Reply::Released(_)
-            | changesources::Reply::Waiting { .. }
-            | changesources::Reply::Stopped(_)
-            | changesources::Reply::GroupSet(_)) => {
-                return Err(foreign(&Reply::ChangeSources(reply)));
-            }
-        };
-        let outcome = Some(outcome);
-        Ok(Response::new(v1::SetChangeSourceMasterResponse { header: Some(header), outcome }))
-    }
-
-    async fn get_change_source(
-        &self,
-        request: Request<v1::GetChangeSourceRequest>,
-    ) -> Result<Response<v1::GetChangeSourceResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let state = self.read(&metadata, request.read).await?;
-        let namespace = namespace(request.namespace);
-        let id = request.changesource_id;
-        let found = self.checked(changesources::get(&state, &namespace, id))?.map(changesource);
-        let line = match request.with_line {
-            true => Some(self.checked(changesources::waiting(&state, &namespace, id))?),
-            false => None,
-        };
-        let line = line.map(|lease_ids| v1::Line { lease_ids });
-        let header = Some(self.0.header_of(&state));
-        Ok(Response::new(v1::GetChangeSourceResponse { header, changesource: found, line }))
-    }
-
-    async fn list_change_sources(
-        &self,
-        request: Request<v1::ListChangeSourcesRequest>,
-    ) -> Result<Response<v1::ListChangeSourcesResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let state = self.read(&metadata, request.read).await?;
-        let namespace = namespace(request.namespace);
-        let found = changesources::list(&state, &namespace, request.active, request.master_id);
-        let found = self.checked(found)?;
-        Ok(Response::new(v1::ListChangeSourcesResponse {
-            header: Some(self.0.header_of(&state)),
-            changesources: found.into_iter().map(changesource).collect(),
-        }))
-    }
-
-    async fn claim(
-        &self,
-        request: Request<v1::ClaimRequest>,
-    ) -> Result<Response<v1::ClaimResponse>, Status> {
-        use v1::claim_response::Outcome;
-        let (metadata, _, request) = request.into_parts();
-        let command = Any::ChangeSources(Command::Claim {
-            namespace: namespace(request.namespace),
-            changesource: request.changesource_id,
-            lease: request.lease_id,
-        });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::ChangeSources(reply) = reply else { return Err(foreign(&reply)) };
-        let outcome = match reply {
-            changesources::Reply::Granted { token } => Outcome::Token(token),
-            changesources::Reply::AlreadyClaimed(holder) => {
-                Outcome::AlreadyClaimed(claimant(holder))
-            }
-            reply @ (changesources::Reply::Id(_)
-            | changesources::Reply::Unset
-            | changesources::Reply::Released(_)
-            | changesources::Reply::Waiting { .. }
-            | changesources::Reply::Stopped(_)
-            | changesources::Reply::GroupSet(_)) => {
-                return Err(foreign(&Reply::ChangeSources(reply)));
-            }
-        };
-        Ok(Response::new(v1::ClaimResponse { header: Some(header), outcome: Some(outcome) }))
-    }
-
-    async fn release(
-        &self,
-        request: Request<v1::ReleaseRequest>,
-    ) -> Result<Response<v1::ReleaseResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let command = Any::ChangeSources(Command::Release {
-            namespace: namespace(request.namespace),
-            changesource: request.changesource_id,
-            token: request.token,
-        });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::ChangeSources(changesources::Reply::Released(released)) = reply else {
-            return Err(foreign(&reply));
-        };
-        Ok(Response::new(v1::ReleaseResponse { header: Some(header), released }))
-    }
-
-    async fn await_claim(
-        &self,
-        request: Request<v1::AwaitClaimRequest>,
-    ) -> Result<Response<v1::AwaitClaimResponse>, Status> {
-        use v1::await_claim_response::Outcome;
-        let (metadata, _, request) = request.into_parts();
-        let command = Any::ChangeSources(Command::Await {
-            namespace: namespace(request.namespace),
-            changesource: request.changesource_id,
-            lease: request.lease_id,
-        });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::ChangeSources(reply) = reply else { return Err(foreign(&reply)) };
-        let outcome = match reply {
-            changesources::Reply::Granted { token } => Outcome::Token(token),
-            changesources::Reply::Waiting { ahead } => Outcome::Waiting(v1::Waiting { ahead }),
-            reply @ (changesources::Reply::Id(_)
-            | changesources::Reply::Unset
-            | changesources::Reply::AlreadyClaimed(_)
-            | changesources::Reply::Released(_)
-            | changesources::Reply::Stopped(_)
-            | changesources::Reply::GroupSet(_)) => {
-                return Err(foreign(&Reply::ChangeSources(reply)));
-            }
-        };
-        Ok(Response::new(v1::AwaitClaimResponse { header: Some(header), outcome: Some(outcome) }))
-    }
-
-    async fn stop_awaiting(
-        &self,
-        request: Request<v1::StopAwaitingRequest>,
-    ) -> Result<Response<v1::StopAwaitingResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let command = Any::ChangeSources(Command::StopAwaiting {
-            namespace: namespace(request.namespace),
-            changesource: request.changesource_id,
-            lease: request.lease_id,
-        });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::ChangeSources(changesources::Reply::Stopped(waited)) = reply else {
-            return Err(foreign(&reply));
-        };
-        Ok(Response::new(v1::StopAwaitingResponse { header: Some(header), waited }))
-    }
-
-    async fn set_group(
-        &self,
-        request: Request<v1::SetGroupRequest>,
-    ) -> Result<Response<v1::SetGroupResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let command = Any::ChangeSources(Command::SetGroup {
-            namespace: namespace(request.namespace),
-            changesource: request.changesource_id,
-            group: request.group,
-        });
-        let Answered { reply, header } = self.write(&metadata, request.context, command).await?;
-        let Reply::ChangeSources(changesources::Reply::GroupSet(changed)) = reply else {
-            return Err(foreign(&reply));
-        };
-        Ok(Response::new(v1::SetGroupResponse { header: Some(header), changed }))
     }
 }

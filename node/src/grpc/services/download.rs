@@ -7,172 +7,137 @@
 use std::io;
 use std::sync::Arc;
 
-use holdfast_machine::objects::{self, Filter, Found};
+use holdfast_machine::objects::{self, Filter, Found, Record};
 use holdfast_machine::{Hash, State};
 use holdfast_proto::v1;
 use holdfast_proto::v1::load_piece::Piece;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use super::feed::{self, Ended, Feed, RESPONSE_BYTES};
-use super::objects::to_wire;
+use super::feed::{self, Feed};
+use crate::grpc::call::{Call, Result, namespace};
 use crate::monitoring::alarm;
 use crate::request::node::Node;
 use crate::runtime;
-use crate::store::Pin;
 
 /// How many bodies are read at a time, over all loads: each may need a file descriptor, and more
 /// make no disk faster. Part of what a node keeps for itself (see `serve::accept`).
 const READS_MAX: usize = 64;
 static READS: Semaphore = Semaphore::const_new(READS_MAX);
 
-/// A load on its way.
-struct Load {
+pub(super) type LoadObjectsStream = feed::Responses<v1::LoadObjectsResponse>;
+pub(super) type ListStoredObjectsStream = feed::Responses<v1::ListStoredObjectsResponse>;
+
+pub(super) async fn load_objects(
+    call: Call,
+    request: v1::LoadObjectsRequest,
+) -> Result<LoadObjectsStream> {
+    call.read(request.read).await?;
+    // At least as new as the state that was just confirmed.
+    let (state, pin) = call.node.applied.pinned();
+    Ok(feed::stream(call.node, "load", |feed| async move {
+        let _pin = pin;
+        load(feed, state, request).await
+    }))
+}
+
+pub(super) async fn list_stored_objects(
+    call: Call,
+    request: v1::ListStoredObjectsRequest,
+) -> Result<ListStoredObjectsStream> {
+    let state = call.read(request.read).await?;
+    Ok(feed::stream(call.node, "listing", |feed| list(feed, state, request)))
+}
+
+/// Streams objects as they are in this state. The caller has pinned their bodies.
+async fn load(
     feed: Feed<v1::LoadObjectsResponse>,
-    header: v1::ResponseHeader,
-    node: Arc<Node>,
-    /// What the next response has, and how many bytes it takes.
-    pieces: Vec<v1::LoadPiece>,
-    bytes: usize,
-}
-
-/// Streams objects as they are in this state, whose bodies the pin keeps.
-pub(crate) fn load(
-    node: &Arc<Node>,
-    (state, pin): (State, Pin),
-    namespace: String,
-    ids: Vec<u64>,
-    with_bodies: bool,
-) -> feed::Responses<v1::LoadObjectsResponse> {
-    let of_load = Arc::clone(node);
-    feed::stream(node, "load", |feed| async move {
-        let header = feed.header_of(&state);
-        let mut load = Load { feed, header, node: of_load, pieces: Vec::new(), bytes: 0 };
-        if with_bodies {
-            load.look_at_damage(&state, &namespace, &ids).await?;
-        }
-        for id in ids {
-            match load.feed.read(objects::get(&state, &namespace, id)).await? {
-                None => load.add(Piece::MissingId(id)).await?,
-                Some(found) => load.object(&found, with_bodies).await?,
-            }
-        }
-        load.send(true).await?;
-        drop(pin);
-        Ok(())
-    })
-}
-
-impl Load {
-    /// Reads the bodies that were found damaged before: while they are, no response is begun.
-    async fn look_at_damage(
-        &self,
-        state: &State,
-        namespace: &str,
-        ids: &[u64],
-    ) -> Result<(), Ended> {
-        if !self.node.alarms.is_raised(alarm::COPY_DAMAGED) {
-            return Ok(());
-        }
-        for id in ids {
-            let found = self.feed.read(objects::get(state, namespace, *id)).await?;
-            for hash in found.iter().flat_map(|found| &found.chunks) {
-                if self.node.store.is_damaged(&hash.0) {
-                    self.body(*id, *hash).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn object(&mut self, found: &Found, with_bodies: bool) -> Result<(), Ended> {
-        self.add(Piece::Record(to_wire(found))).await?;
-        if with_bodies {
-            for hash in &found.chunks {
-                let body = self.body(found.record.id, *hash).await?;
-                self.add(Piece::Body(body)).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn body(&self, object: u64, hash: Hash) -> Result<Vec<u8>, Ended> {
-        let _place = READS.acquire().await.expect("it is never closed");
-        let store = self.node.store.clone();
-        let read = runtime::blocking(move || store.body(&hash.0).map(|bytes| bytes.to_vec())).await;
-        match read {
-            Ok(bytes) => Ok(bytes),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(self.feed.fail(self.node.copy_damaged(object, &error)).await)
-            }
-            // The store has failed, and the node stops for it.
-            Err(error) => Err(self.feed.fail(Status::internal(error.to_string())).await),
-        }
-    }
-
-    async fn add(&mut self, piece: Piece) -> Result<(), Ended> {
-        let piece = v1::LoadPiece { piece: Some(piece) };
-        self.bytes += prost::Message::encoded_len(&piece);
-        self.pieces.push(piece);
-        if self.bytes >= RESPONSE_BYTES { self.send(false).await } else { Ok(()) }
-    }
-
-    async fn send(&mut self, is_last: bool) -> Result<(), Ended> {
-        let (header, pieces) = (Some(self.header.clone()), std::mem::take(&mut self.pieces));
-        self.bytes = 0;
-        self.feed.send(v1::LoadObjectsResponse { header, pieces, is_last }).await
-    }
-}
-
-/// What is to be listed.
-pub(crate) struct Listing {
-    pub(crate) namespace: String,
-    pub(crate) filter: Filter,
-    pub(crate) after: u64,
-    pub(crate) only_ids: bool,
-}
-
-/// Streams the objects that pass as they are in this state.
-pub(crate) fn list(
-    node: &Arc<Node>,
     state: State,
-    listing: Listing,
-) -> feed::Responses<v1::ListStoredObjectsResponse> {
-    feed::stream(node, "listing", |feed| async move {
-        let Listing { namespace, filter, mut after, only_ids } = listing;
-        let header = feed.header_of(&state);
-        let search = Arc::new((state, namespace, filter));
-        let (mut objects, mut bytes) = (Vec::new(), 0);
-        loop {
-            // Those that do not pass are looked at as well, which takes its time.
-            let of_page = Arc::clone(&search);
-            let page = runtime::blocking(move || {
-                let (state, namespace, filter) = &*of_page;
-                objects::list(state, namespace, after, filter)
-            });
-            let page = feed.read(page.await).await?;
-            for found in page.objects {
-                let record = match only_ids {
-                    true => v1::ObjectRecord { id: found.record.id, ..Default::default() },
-                    false => to_wire(&found),
-                };
-                bytes += prost::Message::encoded_len(&record);
-                objects.push(record);
-                if bytes >= RESPONSE_BYTES {
-                    let (header, objects) = (Some(header.clone()), std::mem::take(&mut objects));
-                    bytes = 0;
-                    let response =
-                        v1::ListStoredObjectsResponse { header, objects, is_last: false };
-                    feed.send(response).await?;
-                }
-            }
-            match page.more_behind {
-                Some(last) => after = last,
-                None => break,
+    request: v1::LoadObjectsRequest,
+) -> Result<()> {
+    let (node, namespace) = (&feed.node, namespace(request.namespace));
+    let pack = |header, pieces, is_last| v1::LoadObjectsResponse { header, pieces, is_last };
+    let (mut pieces, piece) = (feed.batches(&state, pack), |it| v1::LoadPiece { piece: Some(it) });
+    if !request.only_records && node.alarms.is_raised(alarm::COPY_DAMAGED) {
+        check_damaged(node, &state, &namespace, &request.ids).await?;
+    }
+    for id in request.ids {
+        let Some(found) = node.checked(objects::get(&state, &namespace, id))? else {
+            pieces.add(piece(Piece::MissingId(id))).await?;
+            continue;
+        };
+        pieces.add(piece(Piece::Record(to_wire(&found)))).await?;
+        if !request.only_records {
+            for hash in found.chunks {
+                pieces.add(piece(Piece::Body(body(node, id, hash).await?))).await?;
             }
         }
-        let response =
-            v1::ListStoredObjectsResponse { header: Some(header), objects, is_last: true };
-        feed.send(response).await
+    }
+    pieces.finish().await
+}
+
+/// Reads the bodies that were found damaged before, and fails if one of them still is.
+async fn check_damaged(node: &Node, state: &State, namespace: &str, ids: &[u64]) -> Result<()> {
+    for id in ids {
+        let Some(found) = node.checked(objects::get(state, namespace, *id))? else {
+            continue;
+        };
+        for hash in found.chunks {
+            if node.store.is_damaged(&hash.0) {
+                body(node, *id, hash).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn body(node: &Node, object: u64, hash: Hash) -> Result<Vec<u8>> {
+    let _permit = READS.acquire().await.expect("it is never closed");
+    let store = node.store.clone();
+    let read = runtime::blocking(move || store.body(&hash.0).map(|bytes| bytes.to_vec())).await;
+    read.map_err(|error| match error.kind() == io::ErrorKind::InvalidData {
+        true => node.copy_damaged(object, &error),
+        // The store has failed, and the node stops for it.
+        false => Status::internal(error.to_string()),
     })
+}
+
+/// Streams the objects of this state that pass the filter of the request.
+async fn list(
+    feed: Feed<v1::ListStoredObjectsResponse>,
+    state: State,
+    request: v1::ListStoredObjectsRequest,
+) -> Result<()> {
+    let pack =
+        |header, objects, is_last| v1::ListStoredObjectsResponse { header, objects, is_last };
+    let (mut records, mut next) = (feed.batches(&state, pack), Some(request.after_id));
+    let class_name = Some(request.class_name).filter(|name| !name.is_empty());
+    let filter = Filter { class_name, metadata: request.metadata.into_iter().collect() };
+    let search = Arc::new((state, namespace(request.namespace), filter));
+    while let Some(after) = next {
+        // A page may take long, because the search also reads the objects that do not pass.
+        let search = Arc::clone(&search);
+        let page = runtime::blocking(move || {
+            let (state, namespace, filter) = &*search;
+            objects::list(state, namespace, after, filter)
+        });
+        let page = feed.node.checked(page.await)?;
+        for found in page.objects {
+            let only_id = || v1::ObjectRecord { id: found.record.id, ..Default::default() };
+            records.add(if request.only_ids { only_id() } else { to_wire(&found) }).await?;
+        }
+        next = page.more_behind;
+    }
+    records.finish().await
+}
+
+fn to_wire(found: &Found) -> v1::ObjectRecord {
+    let Record { id, class_name, metadata } = found.record.clone();
+    v1::ObjectRecord {
+        id,
+        class_name,
+        metadata: metadata.into_iter().collect(),
+        body_bytes: found.body_bytes,
+        mod_revision: found.mod_revision,
+    }
 }

@@ -1,88 +1,62 @@
-//! Rows on their way from cluster to cluster: `State.Export` and `State.Import`.
+//! Moves rows from one cluster to another: `State.Export` and `State.Import`.
 //!
 //! An export reads one state page by page; see [`super::feed`].
 
-use holdfast_machine::import::Row;
+use holdfast_machine::import::{self, Row};
 use holdfast_machine::{State, changesources, masters, values};
 use holdfast_proto::v1;
 
-use super::feed::{self, Ended, Feed, RESPONSE_BYTES};
-use crate::grpc::Calls;
+use super::feed::{self, Feed};
+use crate::grpc::call::{Call, Result, namespace};
 
-/// The responses of one export.
-pub(crate) type Responses = feed::Responses<v1::ExportResponse>;
+pub(super) type ExportStream = feed::Responses<v1::ExportResponse>;
 
-impl Calls {
-    /// Streams the rows of a namespace as they are in this state.
-    pub(crate) fn export(&self, state: State, namespace: String) -> Responses {
-        feed::stream(&self.0, "export", |feed| async move {
-            let header = feed.header_of(&state);
-            let mut export = Export { feed, header, rows: Vec::new(), bytes: 0 };
-            export.run(&state, &namespace).await
-        })
-    }
+pub(super) async fn export(call: Call, request: v1::ExportRequest) -> Result<ExportStream> {
+    let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
+    Ok(feed::stream(call.node, "export", |feed| send_rows(feed, state, namespace)))
 }
 
-/// An export on its way.
-struct Export {
-    feed: Feed<v1::ExportResponse>,
-    header: v1::ResponseHeader,
-    /// The rows of the next response, and how many bytes they take.
-    rows: Vec<v1::Row>,
-    bytes: usize,
+pub(super) async fn import(call: Call, request: v1::ImportRequest) -> Result<v1::ImportResponse> {
+    let rows: Option<Vec<_>> = request.rows.into_iter().map(from_wire).collect();
+    let rows = rows.ok_or_else(|| call.node.bad_request("rows: a row is empty"))?;
+    let command = import::Command { namespace: namespace(request.namespace), rows };
+    let (import::Reply { written }, header) = call.write(request.context, command).await?;
+    Ok(v1::ImportResponse { header, written })
 }
 
-impl Export {
-    async fn run(&mut self, state: &State, namespace: &str) -> Result<(), Ended> {
-        for master in self.feed.read(masters::list(state, namespace)).await? {
-            let masters::Master { id, name, last_active_ms, .. } = master;
-            self.add(Row::Master { id, name, last_active_ms }).await?;
-        }
-        for source in self.feed.read(changesources::list(state, namespace, None, None)).await? {
-            let changesources::ChangeSource { id, name, group, .. } = source;
-            self.add(Row::ChangeSource { id, name, group }).await?;
-        }
-        let mut after = 0;
-        loop {
-            let page = self.feed.read(values::list_objects(state, namespace, after, 0)).await?;
-            for values::Object { id, name, class_name } in page.items {
-                after = id;
-                self.add(Row::Object { id, name, class_name }).await?;
-                self.add_items(state, namespace, id).await?;
-            }
-            if !page.more {
-                return self.send(true).await;
-            }
-        }
+/// Streams the rows of a namespace as they are in this state.
+async fn send_rows(feed: Feed<v1::ExportResponse>, state: State, namespace: String) -> Result<()> {
+    let (node, state, namespace) = (&feed.node, &state, &namespace);
+    let pack = |header, rows, is_last| v1::ExportResponse { header, rows, is_last };
+    let mut rows = feed.batches(state, pack);
+    for master in node.checked(masters::list(state, namespace))? {
+        let masters::Master { id, name, last_active_ms, .. } = master;
+        rows.add(to_wire(Row::Master { id, name, last_active_ms })).await?;
     }
-
-    async fn add_items(&mut self, state: &State, namespace: &str, id: i64) -> Result<(), Ended> {
-        let mut after = String::new();
-        loop {
-            let page = self.feed.read(values::list(state, namespace, id, &after, 0)).await?;
-            // An object of this very state.
-            let Some(page) = page else { return Ok(()) };
-            for values::Listed { name, value, .. } in page.items {
-                after.clone_from(&name);
-                self.add(Row::Item { object: id, name, value: value.into() }).await?;
-            }
-            if !page.more {
-                return Ok(());
+    for source in node.checked(changesources::list(state, namespace, None, None))? {
+        let changesources::ChangeSource { id, name, group, .. } = source;
+        rows.add(to_wire(Row::ChangeSource { id, name, group })).await?;
+    }
+    let mut object = 0;
+    loop {
+        let page = node.checked(values::list_objects(state, namespace, object, 0))?;
+        for values::Object { id, name, class_name } in page.items {
+            object = id;
+            rows.add(to_wire(Row::Object { id, name, class_name })).await?;
+            let mut after = String::new();
+            while let Some(page) = node.checked(values::list(state, namespace, id, &after, 0))? {
+                for values::Listed { name, value, .. } in page.items {
+                    after.clone_from(&name);
+                    rows.add(to_wire(Row::Item { object, name, value: value.into() })).await?;
+                }
+                if !page.more {
+                    break;
+                }
             }
         }
-    }
-
-    async fn add(&mut self, row: Row) -> Result<(), Ended> {
-        let row = to_wire(row);
-        self.bytes += prost::Message::encoded_len(&row);
-        self.rows.push(row);
-        if self.bytes >= RESPONSE_BYTES { self.send(false).await } else { Ok(()) }
-    }
-
-    async fn send(&mut self, is_last: bool) -> Result<(), Ended> {
-        let (header, rows) = (Some(self.header.clone()), std::mem::take(&mut self.rows));
-        self.bytes = 0;
-        self.feed.send(v1::ExportResponse { header, rows, is_last }).await
+        if !page.more {
+            return rows.finish().await;
+        }
     }
 }
 
@@ -106,7 +80,7 @@ fn to_wire(row: Row) -> v1::Row {
 }
 
 /// None for a row that says nothing.
-pub(crate) fn from_wire(row: v1::Row) -> Option<Row> {
+fn from_wire(row: v1::Row) -> Option<Row> {
     use v1::row::Row as Wire;
     Some(match row.row? {
         Wire::Master(v1::MasterRow { master_id: id, name, last_active_ms }) => {

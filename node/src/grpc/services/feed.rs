@@ -1,105 +1,119 @@
-//! Streams that tell of one state: an export, a listing, a load.
+//! Streams that a task feeds: an export, a listing, a load, a backup, a watch.
 //!
-//! The model: a task of its own reads the state, whose clone costs nothing, part by part, and hands over to
-//! the connection one response at a time. When the reader leaves one lying, the task gives up and leaves a
-//! last word, which the reader finds behind what is already on its way; so no reader keeps an old state for
-//! ever. What is on its way by then is what the windows of HTTP/2 and the buffers of both ends hold, some
-//! MiB at most: a stream that is shorter has ended before anybody could be slow.
+//! The task hands the connection one response at a time. If the reader leaves a response unread for too long, the
+//! task gives up, so that no reader can keep an old state in memory. The reader finds the final status behind the
+//! responses in flight. The HTTP/2 windows and the buffers of both ends hold a few MiB of those at most, so a
+//! shorter stream ends before its reader can be too slow.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_machine::Fault;
-use holdfast_proto::v1;
+use holdfast_machine::State;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use crate::grpc::call::{Header, Result};
 use crate::request::node::Node;
 use crate::runtime;
 
-/// How long a reader may leave a response lying before it is cut off.
+/// How long a reader may leave a response unread before it is cut off.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// Size at which a response is best closed, in bytes: enough to make good use of a frame.
-pub(crate) const RESPONSE_BYTES: usize = 256 << 10;
+const RESPONSE_BYTES: usize = 256 << 10;
 
 /// The responses of one stream.
-pub(crate) type Responses<T> = ReceiverStream<Result<T, Status>>;
+pub(super) type Responses<T> = ReceiverStream<Result<T>>;
 
-/// What a stream is fed from.
-pub(crate) struct Feed<T> {
-    node: Arc<Node>,
-    /// What the stream is, to a reader that is cut off.
+/// The sending end of a stream.
+pub(super) struct Feed<T> {
+    pub(super) node: Arc<Node>,
+    /// The name of the stream in the status for a slow reader.
     what: &'static str,
-    responses: mpsc::Sender<Result<T, Status>>,
+    responses: mpsc::Sender<Result<T>>,
 }
 
-/// The stream has ended early.
-pub(crate) struct Ended;
+/// Packs items into responses of about [`RESPONSE_BYTES`].
+pub(super) struct Batches<'a, T, I> {
+    feed: &'a Feed<T>,
+    header: Header,
+    pack: Pack<T, I>,
+    items: Vec<I>,
+    bytes: usize,
+}
 
-/// A stream that is fed by `run`, in a task of its own, until that returns.
-pub(crate) fn stream<T, F>(
-    node: &Arc<Node>,
+/// Makes a response from its header, its items, and whether it is the last.
+type Pack<T, I> = fn(Header, Vec<I>, bool) -> T;
+
+/// Spawns a task in which `run` feeds a stream. An error of `run` becomes the final status.
+pub(super) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 'static>(
+    node: Arc<Node>,
     what: &'static str,
     run: impl FnOnce(Feed<T>) -> F,
-) -> Responses<T>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<(), Ended>> + Send + 'static,
-{
-    // The second place is for the last word of a reader that is cut off.
+) -> Responses<T> {
+    // The second slot is kept free for the final status.
     let (responses, taken) = mpsc::channel(2);
-    let fed = run(Feed { node: Arc::clone(node), what, responses });
+    let fed = run(Feed { node, what, responses: responses.clone() });
     runtime::spawn(async move {
-        // Cut off or gone; either way there is nothing more to send.
-        let _ended = fed.await;
+        if let Err(status) = fed.await {
+            // This fails only if the reader has gone.
+            let _ = responses.try_send(Err(status));
+        }
     });
     ReceiverStream::new(taken)
 }
 
 impl<T> Feed<T> {
-    /// The header of responses that are true of this state.
-    pub(crate) fn header_of(&self, state: &holdfast_machine::State) -> v1::ResponseHeader {
-        self.node.header_of(state)
-    }
-
-    /// A query's result. A fault means that the state is damaged: the node stops.
-    pub(crate) async fn read<R>(&self, result: Result<R, Fault>) -> Result<R, Ended> {
-        match result {
-            Ok(read) => Ok(read),
-            Err(fault) => {
-                self.node.stop_for(format!("read the state: {fault}"));
-                Err(self.fail(Status::internal(fault.to_string())).await)
-            }
-        }
-    }
-
-    /// Ends the stream with this last word.
-    pub(crate) async fn fail(&self, status: Status) -> Ended {
-        // Gone with the node, or with the reader.
-        let _ = self.responses.send(Err(status)).await;
-        Ended
-    }
-
     /// Hands over a response, once the reader has taken the one before.
-    pub(crate) async fn send(&self, response: T) -> Result<(), Ended> {
-        let deadline = runtime::now() + UNREAD_MAX;
-        // Two places and one of them always free: the other one waits for the reader.
-        let place = runtime::until(deadline, self.responses.reserve_many(2)).await;
-        match place {
-            Some(Ok(mut places)) => {
-                if let Some(place) = places.next() {
-                    place.send(Ok(response));
-                }
-                Ok(())
-            }
-            Some(Err(_)) => Err(Ended),
-            None => {
-                // Gone, or it finds this behind what is already on its way.
-                let _ = self.responses.try_send(Err(self.node.cut_off(self.what)));
-                Err(Ended)
-            }
-        }
+    pub(super) async fn send(&self, response: T) -> Result<()> {
+        self.send_or(response, || self.node.cut_off(self.what)).await
     }
+
+    /// Like `send`, with another status for a slow reader.
+    pub(super) async fn send_or(&self, response: T, slow: impl FnOnce() -> Status) -> Result<()> {
+        let slots =
+            runtime::until(runtime::now() + UNREAD_MAX, self.responses.reserve_many(2)).await;
+        let slot = slots.ok_or_else(slow)?.ok().and_then(|mut slots| slots.next());
+        slot.ok_or_else(reader_gone)?.send(Ok(response));
+        Ok(())
+    }
+
+    /// Returns when the reader has gone.
+    pub(super) async fn closed(&self) -> Status {
+        self.responses.closed().await;
+        reader_gone()
+    }
+
+    /// Starts the responses for items that are read from `state`.
+    pub(super) fn batches<I>(&self, state: &State, pack: Pack<T, I>) -> Batches<'_, T, I> {
+        let header = Some(self.node.header_of(state));
+        Batches { feed: self, header, pack, items: Vec::new(), bytes: 0 }
+    }
+}
+
+impl<T, I: prost::Message> Batches<'_, T, I> {
+    pub(super) async fn add(&mut self, item: I) -> Result<()> {
+        self.add_counted(item.encoded_len(), item).await
+    }
+
+    /// Adds an item that counts as `bytes` towards the size of its response.
+    pub(super) async fn add_counted(&mut self, bytes: usize, item: I) -> Result<()> {
+        self.items.push(item);
+        self.bytes += bytes;
+        if self.bytes < RESPONSE_BYTES {
+            return Ok(());
+        }
+        self.bytes = 0;
+        let items = std::mem::take(&mut self.items);
+        self.feed.send((self.pack)(self.header.clone(), items, false)).await
+    }
+
+    /// Sends the last response.
+    pub(super) async fn finish(self) -> Result<()> {
+        self.feed.send((self.pack)(self.header, self.items, true)).await
+    }
+}
+
+fn reader_gone() -> Status {
+    Status::cancelled("the reader has gone")
 }

@@ -1,17 +1,130 @@
 //! The service `Locks`.
 
-use holdfast_machine::locks::{self, Command, Party, Requester, Slots, Want};
-use holdfast_machine::{Command as Any, Reply, level};
+use holdfast_machine::level;
+use holdfast_machine::locks::{self, Command, Party, Reply, Requester, Slots, Want};
 use holdfast_proto::v1;
-use holdfast_proto::v1::locks_server::Locks as Service;
-use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status};
 
-use crate::grpc::{Answered, Calls, foreign, namespace};
+use crate::grpc::call::{Call, Result, namespace};
+use crate::grpc::connector::unexpected;
+use crate::request::node::Node;
 
-/// A number that the state machine keeps below 2^32, because slots are few.
-fn small(number: u64) -> u32 {
-    u32::try_from(number).unwrap_or(u32::MAX)
+pub(super) async fn open_lock_lease(
+    call: Call,
+    request: v1::OpenLockLeaseRequest,
+) -> Result<v1::OpenLockLeaseResponse> {
+    let v1::OpenLockLeaseRequest { context, ttl_ms, grace_ms, .. } = request;
+    let command = Command::OpenLease { namespace: namespace(request.namespace), ttl_ms, grace_ms };
+    let (reply, header) = call.write(context, command).await?;
+    let Reply::Lease { lease: lease_id } = reply else {
+        return Err(unexpected(reply));
+    };
+    Ok(v1::OpenLockLeaseResponse { header, lease_id })
+}
+
+pub(super) async fn acquire(
+    call: Call,
+    request: v1::AcquireRequest,
+) -> Result<v1::AcquireResponse> {
+    use v1::acquire_response::Outcome;
+    let (context, command) = (request.context, acquire_command(&call.node, request)?);
+    let (reply, header) = call.write(context, command).await?;
+    let outcome = Some(match reply {
+        Reply::Granted { token, slot } => {
+            Outcome::Granted(v1::LockGranted { token, slot: small(slot) })
+        }
+        Reply::Waiting { ahead } => Outcome::Waiting(v1::WaitingForLock { ahead }),
+        Reply::Taken => Outcome::Taken(v1::LockTaken {}),
+        Reply::Lease { .. } | Reply::Released(_) | Reply::Stopped(_) => {
+            return Err(unexpected(reply));
+        }
+    });
+    Ok(v1::AcquireResponse { header, outcome })
+}
+
+pub(super) async fn release_lock(
+    call: Call,
+    request: v1::ReleaseLockRequest,
+) -> Result<v1::ReleaseLockResponse> {
+    let v1::ReleaseLockRequest { context, name, token, .. } = request;
+    let command = Command::Release { namespace: namespace(request.namespace), name, token };
+    let (reply, header) = call.write(context, command).await?;
+    let Reply::Released(released) = reply else {
+        return Err(unexpected(reply));
+    };
+    Ok(v1::ReleaseLockResponse { header, released })
+}
+
+pub(super) async fn stop_waiting(
+    call: Call,
+    request: v1::StopWaitingRequest,
+) -> Result<v1::StopWaitingResponse> {
+    let v1::StopWaitingRequest { context, name, lease_id: lease, .. } = request;
+    let command = Command::StopWaiting { namespace: namespace(request.namespace), name, lease };
+    let (reply, header) = call.write(context, command).await?;
+    let Reply::Stopped(waited) = reply else {
+        return Err(unexpected(reply));
+    };
+    Ok(v1::StopWaitingResponse { header, waited })
+}
+
+pub(super) async fn get_lock(
+    call: Call,
+    request: v1::GetLockRequest,
+) -> Result<v1::GetLockResponse> {
+    let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
+    let found = call.node.checked(locks::get(&state, &namespace, &request.name))?;
+    Ok(v1::GetLockResponse { header: call.header(&state), lock: found.map(lock) })
+}
+
+pub(super) async fn list_locks(
+    call: Call,
+    request: v1::ListLocksRequest,
+) -> Result<v1::ListLocksResponse> {
+    let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
+    let (found, more) = call.node.checked(locks::list(&state, &namespace, &request.after_name))?;
+    let locks = found.into_iter().map(lock).collect();
+    Ok(v1::ListLocksResponse { header: call.header(&state), locks, more })
+}
+
+/// The command for a request, in the newest form that all nodes can read.
+fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Command> {
+    let want = want(&mut request).map_err(|message| node.bad_request(message))?;
+    let v1::AcquireRequest { name, lease_id: lease, first_lease_id: first_lease, .. } = request;
+    let (namespace, waits) = (namespace(request.namespace), !request.only_free);
+    let from_wire = |v1::Requester { host, pid, label }| Requester { host, pid, label };
+    let requester = request.requester.map(from_wire);
+    let state = node.applied.state();
+    match want {
+        Want::Slots(slots) if state.header().level < level::WEIGHTS => {
+            // The requester is dropped, but refused as it will be after the upgrade.
+            let checked = requester.as_ref().map_or(Ok(()), Requester::validate);
+            checked.map_err(|refusal| node.refused(&refusal, state.header().revision))?;
+            Ok(Command::Acquire { namespace, name, slots, lease, waits, first_lease })
+        }
+        Want::Slots(_) | Want::Units { .. } => {
+            Ok(Command::Ask { namespace, name, want, lease, waits, first_lease, requester })
+        }
+    }
+}
+
+/// What a request asks for, or how it contradicts itself. Takes the names of the slots out of it.
+fn want(request: &mut v1::AcquireRequest) -> Result<Want, String> {
+    let names = std::mem::take(&mut request.slot_names);
+    match (request.capacity, request.slots, names.len()) {
+        // Clients send 0 slots so that older releases refuse the request.
+        (Some(capacity), None | Some(0), 0) => {
+            Ok(Want::Units { capacity, weight: request.weight.unwrap_or(1) })
+        }
+        (Some(_), ..) => Err("the request has both a capacity and slots; name only one".to_owned()),
+        _ if request.weight.is_some() => {
+            Err("the request has a weight but no capacity; name the lock's capacity".to_owned())
+        }
+        (None, count, 0) => Ok(Want::Slots(Slots::Count(count.unwrap_or(1).into()))),
+        (None, Some(count), named) if named != count as usize => {
+            Err(format!("slot_names has {named} names for {count} slots; name all of them or none"))
+        }
+        _ => Ok(Want::Slots(Slots::Named(names))),
+    }
 }
 
 fn lock(held: locks::Held) -> v1::Lock {
@@ -51,150 +164,9 @@ fn lock(held: locks::Held) -> v1::Lock {
     }
 }
 
-impl Calls {
-    async fn write_lock(
-        &self,
-        metadata: &MetadataMap,
-        context: Option<v1::WriteContext>,
-        command: Command,
-    ) -> Result<(locks::Reply, v1::ResponseHeader), Status> {
-        let Answered { reply, header } = self.write(metadata, context, Any::Locks(command)).await?;
-        let Reply::Locks(reply) = reply else { return Err(foreign(&reply)) };
-        Ok((reply, header))
-    }
-
-    /// The command for a request, in the newest form that all nodes can read.
-    fn acquire_command(&self, mut request: v1::AcquireRequest) -> Result<Command, Status> {
-        let want = want(&mut request).map_err(|message| self.0.bad_request(message))?;
-        let v1::AcquireRequest { name, lease_id: lease, first_lease_id: first_lease, .. } = request;
-        let (namespace, waits) = (namespace(request.namespace), !request.only_free);
-        let from_wire = |v1::Requester { host, pid, label }| Requester { host, pid, label };
-        let requester = request.requester.map(from_wire);
-        let state = self.0.applied.state();
-        match want {
-            Want::Slots(slots) if state.header().level < level::WEIGHTS => {
-                // The requester is dropped, but refused as it will be after the upgrade.
-                let checked = requester.as_ref().map_or(Ok(()), Requester::validate);
-                checked.map_err(|refusal| self.0.refused(&refusal, state.header().revision))?;
-                Ok(Command::Acquire { namespace, name, slots, lease, waits, first_lease })
-            }
-            Want::Slots(_) | Want::Units { .. } => {
-                Ok(Command::Ask { namespace, name, want, lease, waits, first_lease, requester })
-            }
-        }
-    }
-}
-
-/// What a request asks for, or how it contradicts itself. Takes the names of the slots out of it.
-fn want(request: &mut v1::AcquireRequest) -> Result<Want, String> {
-    let names = std::mem::take(&mut request.slot_names);
-    match (request.capacity, request.slots, names.len()) {
-        // Clients send 0 slots so that older releases refuse the request.
-        (Some(capacity), None | Some(0), 0) => {
-            Ok(Want::Units { capacity, weight: request.weight.unwrap_or(1) })
-        }
-        (Some(_), ..) => Err("the request has both a capacity and slots; name only one".to_owned()),
-        _ if request.weight.is_some() => {
-            Err("the request has a weight but no capacity; name the lock's capacity".to_owned())
-        }
-        (None, count, 0) => Ok(Want::Slots(Slots::Count(count.unwrap_or(1).into()))),
-        (None, Some(count), named) if named != count as usize => {
-            Err(format!("slot_names has {named} names for {count} slots; name all of them or none"))
-        }
-        _ => Ok(Want::Slots(Slots::Named(names))),
-    }
-}
-
-#[tonic::async_trait]
-impl Service for Calls {
-    async fn open_lock_lease(
-        &self,
-        request: Request<v1::OpenLockLeaseRequest>,
-    ) -> Result<Response<v1::OpenLockLeaseResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let v1::OpenLockLeaseRequest { context, ttl_ms, grace_ms, .. } = request;
-        let namespace = namespace(request.namespace);
-        let command = Command::OpenLease { namespace, ttl_ms, grace_ms };
-        let (reply, header) = self.write_lock(&metadata, context, command).await?;
-        let locks::Reply::Lease { lease } = reply else {
-            return Err(foreign(&Reply::Locks(reply)));
-        };
-        let (header, lease_id) = (Some(header), lease);
-        Ok(Response::new(v1::OpenLockLeaseResponse { header, lease_id }))
-    }
-
-    async fn acquire(
-        &self,
-        request: Request<v1::AcquireRequest>,
-    ) -> Result<Response<v1::AcquireResponse>, Status> {
-        use v1::acquire_response::Outcome;
-        let (metadata, _, request) = request.into_parts();
-        let (context, command) = (request.context, self.acquire_command(request)?);
-        let (reply, header) = self.write_lock(&metadata, context, command).await?;
-        let outcome = Some(match reply {
-            locks::Reply::Granted { token, slot } => {
-                Outcome::Granted(v1::LockGranted { token, slot: small(slot) })
-            }
-            locks::Reply::Waiting { ahead } => Outcome::Waiting(v1::WaitingForLock { ahead }),
-            locks::Reply::Taken => Outcome::Taken(v1::LockTaken {}),
-            locks::Reply::Lease { .. } | locks::Reply::Released(_) | locks::Reply::Stopped(_) => {
-                return Err(foreign(&Reply::Locks(reply)));
-            }
-        });
-        Ok(Response::new(v1::AcquireResponse { header: Some(header), outcome }))
-    }
-
-    async fn release_lock(
-        &self,
-        request: Request<v1::ReleaseLockRequest>,
-    ) -> Result<Response<v1::ReleaseLockResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let v1::ReleaseLockRequest { context, name, token, .. } = request;
-        let command = Command::Release { namespace: namespace(request.namespace), name, token };
-        let (reply, header) = self.write_lock(&metadata, context, command).await?;
-        let locks::Reply::Released(released) = reply else {
-            return Err(foreign(&Reply::Locks(reply)));
-        };
-        Ok(Response::new(v1::ReleaseLockResponse { header: Some(header), released }))
-    }
-
-    async fn stop_waiting(
-        &self,
-        request: Request<v1::StopWaitingRequest>,
-    ) -> Result<Response<v1::StopWaitingResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let v1::StopWaitingRequest { context, name, lease_id: lease, .. } = request;
-        let command = Command::StopWaiting { namespace: namespace(request.namespace), name, lease };
-        let (reply, header) = self.write_lock(&metadata, context, command).await?;
-        let locks::Reply::Stopped(waited) = reply else {
-            return Err(foreign(&Reply::Locks(reply)));
-        };
-        Ok(Response::new(v1::StopWaitingResponse { header: Some(header), waited }))
-    }
-
-    async fn get_lock(
-        &self,
-        request: Request<v1::GetLockRequest>,
-    ) -> Result<Response<v1::GetLockResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let state = self.read(&metadata, request.read).await?;
-        let found = locks::get(&state, &namespace(request.namespace), &request.name);
-        let (lock, header) = (self.checked(found)?.map(lock), Some(self.0.header_of(&state)));
-        Ok(Response::new(v1::GetLockResponse { header, lock }))
-    }
-
-    async fn list_locks(
-        &self,
-        request: Request<v1::ListLocksRequest>,
-    ) -> Result<Response<v1::ListLocksResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let state = self.read(&metadata, request.read).await?;
-        let found = locks::list(&state, &namespace(request.namespace), &request.after_name);
-        let (found, more) = self.checked(found)?;
-        let (locks, header) =
-            (found.into_iter().map(lock).collect(), Some(self.0.header_of(&state)));
-        Ok(Response::new(v1::ListLocksResponse { header, locks, more }))
-    }
+/// A number that the state machine keeps below 2^32, because slots are few.
+fn small(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -1,18 +1,31 @@
-//! The services of the client port. Each converts between protobuf messages and commands.
+//! The services of the client port: from protobuf to commands and back, and nothing else.
+//!
+//! Each service has one file, with one function for each of its methods:
+//!
+//! ```text
+//! async fn set_group(call: Call, request: v1::SetGroupRequest) -> Result<v1::SetGroupResponse>
+//! ```
+//!
+//! A method that sets metadata returns a `tonic::Response`. A method that streams its responses also has a type
+//! alias, such as `WatchStream`.
+//!
+//! Invariant: these functions are called only through [`guarded`], here and in `pipeline`. A method of the
+//! definitions that has no function or no access rule does not compile.
 
 mod attach;
 mod backups;
 mod changesources;
-pub(crate) mod cluster;
+mod cluster;
 mod download;
 mod export;
 mod feed;
-pub(crate) mod health;
+pub(super) mod health;
+pub(crate) mod join;
 mod locks;
 mod masters;
 mod objects;
 mod pipeline;
-pub(crate) mod reflection;
+pub(super) mod reflection;
 mod seeds;
 mod state;
 mod stm;
@@ -20,3 +33,39 @@ mod trust;
 mod upload;
 pub(crate) mod waiting;
 pub(crate) mod watch;
+
+use std::sync::Arc;
+
+use holdfast_proto::v1;
+use tonic::{Request, Response};
+
+// The file of each service, under the name of its generated module.
+use self::{
+    backups as backups_server, changesources as change_sources_server, cluster as cluster_server,
+    locks as locks_server, masters as masters_server, objects as objects_server,
+    pipeline as pipeline_server, seeds as seeds_server, state as state_server, stm as stm_server,
+    trust as trust_server, watch as watch_server,
+};
+use super::access::guard::guarded;
+use super::call::{Call, Result};
+use crate::request::node::Node;
+
+/// Implements the generated trait of every service.
+pub(crate) struct Services(pub(crate) Arc<Node>);
+
+macro_rules! implement {
+    ($module:ident::$service:ident
+        $($name:literal $method:ident($request:ty) -> $response:ty $(, $stream:ident)?;)*) => {
+        #[tonic::async_trait]
+        impl v1::$module::$service for Services {$(
+            $(type $stream = $module::$stream;)?
+
+            async fn $method(&self, request: Request<$request>) -> Result<Response<$response>> {
+                let (call, request) = Call::of(&self.0, request);
+                guarded($name, call, request, $module::$method).await.map(Into::into)
+            }
+        )*}
+    };
+}
+
+holdfast_proto::for_each_service!(implement);

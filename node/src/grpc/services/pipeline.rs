@@ -14,54 +14,50 @@
 //!   stream for that of its unanswered calls.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt as _};
 use holdfast_proto::v1;
-use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status, Streaming};
+use prost::Message;
+use tonic::{Code, Response, Status, Streaming};
 
-use crate::grpc::access::caller::Caller;
-use crate::grpc::access::rules::quoted;
-use crate::grpc::unary::{self, Call, Outcome};
-use crate::grpc::{Calls, header, screen};
+use crate::grpc::access::guard::guarded;
+use crate::grpc::access::rules::{Ruled, quoted};
+use crate::grpc::call::{Call, Result, check_piped_response};
+use crate::grpc::screen;
 
 /// How many calls of one stream are worked on at a time: as many as of one connection.
 const CALLS_MAX: usize = 256;
 /// Size at which a message of answers is closed, in bytes; one answer more may be in it.
 const ANSWERS_BYTES: usize = 64 << 10;
 
-#[tonic::async_trait]
-impl v1::pipeline_server::Pipeline for Calls {
-    type ExchangeStream = BoxStream<'static, Result<v1::ExchangeResponse, Status>>;
+pub(super) type ExchangeStream = BoxStream<'static, Result<v1::ExchangeResponse>>;
+/// Decodes the request of one method, carries it out, and encodes its response.
+type Handler = fn(Call, Bytes) -> BoxFuture<'static, Result<Vec<u8>>>;
 
-    async fn exchange(
-        &self,
-        request: Request<Streaming<v1::ExchangeRequest>>,
-    ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let mut closing = self.0.closing.subscribe();
-        let exchange = Exchange {
-            calls: self.clone(),
-            caller: Caller::of(&request),
-            requests: request.into_inner(),
-            waiting: VecDeque::new(),
-            running: FuturesUnordered::new(),
-            is_open: true,
-            refusal: None,
-            // An error means that the node is gone, which is the same.
-            closing: async move { drop(closing.wait_for(|closing| *closing).await) }.boxed(),
-        };
-        Ok(Response::new(stream::unfold(exchange, Exchange::next).boxed()))
-    }
+pub(super) async fn exchange(
+    call: Call,
+    requests: Streaming<v1::ExchangeRequest>,
+) -> Result<ExchangeStream> {
+    let mut closing = call.node.closing.subscribe();
+    let exchange = Exchange {
+        opener: call,
+        requests,
+        waiting: VecDeque::new(),
+        running: FuturesUnordered::new(),
+        is_open: true,
+        refusal: None,
+        // An error means that the node is gone, which is the same.
+        closing: async move { drop(closing.wait_for(|closing| *closing).await) }.boxed(),
+    };
+    Ok(stream::unfold(exchange, Exchange::next).boxed())
 }
 
 /// One stream.
 struct Exchange {
-    calls: Calls,
-    /// Who opened the stream, and so makes each of its calls.
-    caller: Option<Arc<Caller>>,
+    /// The call that opened the stream. Its caller makes all calls on the stream.
+    opener: Call,
     requests: Streaming<v1::ExchangeRequest>,
     /// Taken in, and not begun.
     waiting: VecDeque<v1::PipedCall>,
@@ -76,7 +72,7 @@ struct Exchange {
 
 impl Exchange {
     /// The next message of answers.
-    async fn next(mut self) -> Option<(Result<v1::ExchangeResponse, Status>, Exchange)> {
+    async fn next(mut self) -> Option<(Result<v1::ExchangeResponse>, Exchange)> {
         while self.is_open || !self.running.is_empty() {
             let has_room = self.is_open && self.running.len() < CALLS_MAX;
             tokio::select! {
@@ -103,8 +99,10 @@ impl Exchange {
     /// Begins what there is room for.
     fn begin(&mut self) {
         while self.running.len() < CALLS_MAX {
-            let Some(call) = self.waiting.pop_front() else { return };
-            self.running.push(answer(self.calls.clone(), self.caller.clone(), call).boxed());
+            let Some(piped) = self.waiting.pop_front() else { return };
+            let (node, caller) = (&self.opener.node, self.opener.caller.clone());
+            let call = Call { caller, is_piped: true, ..Call::new(node) };
+            self.running.push(answer(call, piped).boxed());
         }
     }
 
@@ -122,12 +120,11 @@ impl Exchange {
     }
 }
 
-async fn answer(calls: Calls, caller: Option<Arc<Caller>>, call: v1::PipedCall) -> v1::PipedAnswer {
-    let v1::PipedCall { id, method, timeout_ms, message } = call;
-    match carry_out(calls, caller, &method, timeout_ms, message.into()).await {
-        Ok(message) => {
-            v1::PipedAnswer { id, code: 0, message, error: String::new(), details: Vec::new() }
-        }
+async fn answer(call: Call, piped: v1::PipedCall) -> v1::PipedAnswer {
+    let v1::PipedCall { id, method, timeout_ms, message } = piped;
+    let call = if timeout_ms > 0 { call.with_timeout(timeout_ms) } else { call };
+    match carry_out(call, &method, message.into()).await {
+        Ok(message) => v1::PipedAnswer { id, message, ..Default::default() },
         Err(status) => v1::PipedAnswer {
             id,
             code: status.code() as u32,
@@ -138,20 +135,66 @@ async fn answer(calls: Calls, caller: Option<Arc<Caller>>, call: v1::PipedCall) 
     }
 }
 
-async fn carry_out(
-    calls: Calls,
-    caller: Option<Arc<Caller>>,
-    method: &str,
-    timeout_ms: u64,
-    message: Bytes,
-) -> Outcome {
-    let handler = unary::handler(method).ok_or_else(|| {
-        Status::unimplemented(format!("{} is not a unary method of this node", quoted(method)))
+async fn carry_out(call: Call, path: &str, message: Bytes) -> Result<Vec<u8>> {
+    let handler = handler(path).ok_or_else(|| {
+        Status::unimplemented(format!("{} is not a unary method of this node", quoted(path)))
     })?;
-    screen::piped_call(&calls, caller.as_ref(), method, &message).await?;
-    let mut metadata = MetadataMap::new();
-    if timeout_ms > 0 {
-        header::set_timeout(&mut metadata, timeout_ms);
+    screen::piped_call(&call, path, &message).await?;
+    handler(call, message).await
+}
+
+/// The handler of the method at a path; `None` if there is no unary method.
+fn handler(path: &str) -> Option<Handler> {
+    macro_rules! find {
+        (parts $($rest:tt)*) => {};
+        (stream $($rest:tt)*) => {};
+        ($kind:ident $path:literal $name:literal $server:ident::$service:ident
+            $module:ident::$client:ident $method:ident($request:ident) -> $response:ident
+            $($rest:tt)*) => {
+            if path == $path {
+                return Some(|call, message| {
+                    let serve = super::$server::$method;
+                    unary::<v1::$request, v1::$response, _>($path, call, message, serve).boxed()
+                });
+            }
+        };
     }
-    handler(calls, Call { metadata, caller, message }).await
+    holdfast_proto::for_each_call!(find);
+    None
+}
+
+async fn unary<Q: Message + Default + Ruled, A: Message, R: Into<Response<A>>>(
+    path: &'static str,
+    call: Call,
+    message: Bytes,
+    serve: impl AsyncFnOnce(Call, Q) -> Result<R>,
+) -> Result<Vec<u8>> {
+    // The code that tonic uses.
+    let request = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
+    let name = path.rsplit_once('/').map_or(path, |(_, name)| name);
+    let response = guarded(name, call, request, serve).await?.into().into_inner().encode_to_vec();
+    check_piped_response(response.len()).map(|()| response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_unary_method_of_the_definitions_has_a_handler_and_no_stream_has() {
+        let set = prost_types::FileDescriptorSet::decode(holdfast_proto::v1::FILE_DESCRIPTOR_SET);
+        let mut unary = 0;
+        for service in set.unwrap().file.iter().flat_map(|file| &file.service) {
+            for method in &service.method {
+                let path = format!("/holdfast.v1.{}/{}", service.name(), method.name());
+                let is_unary = !method.client_streaming() && !method.server_streaming();
+                assert_eq!(handler(&path).is_some(), is_unary, "{path}");
+                unary += usize::from(is_unary);
+            }
+        }
+        assert!(unary > 40, "{unary}");
+        assert!(
+            handler("/holdfast.v1.State/None").is_none() && handler("State/GetState").is_none()
+        );
+    }
 }

@@ -2,48 +2,33 @@
 
 use holdfast_machine::trust::{self, Command};
 use holdfast_proto::v1;
-use tonic::{Request, Response, Status};
 
-use crate::grpc::Calls;
+use super::trust::{check_secured, hash};
+use crate::grpc::call::{Call, Result};
 use crate::tasks::members::check_endpoint;
 
-#[tonic::async_trait]
-impl v1::seeds_server::Seeds for Calls {
-    async fn init(
-        &self,
-        _: Request<v1::InitRequest>,
-    ) -> Result<Response<v1::InitResponse>, Status> {
-        Ok(Response::new(v1::InitResponse {
-            header: Some(self.0.header_of(&self.0.applied.state())),
-            cluster_id: self.0.peers.own().cluster_id.clone(),
-            ..Default::default()
-        }))
-    }
+pub(super) async fn init(call: Call, _: v1::InitRequest) -> Result<v1::InitResponse> {
+    let cluster_id = call.node.peers.own().cluster_id.clone();
+    Ok(v1::InitResponse { header: call.header_now(), cluster_id, ..Default::default() })
+}
 
-    async fn get_seed(
-        &self,
-        request: Request<v1::GetSeedRequest>,
-    ) -> Result<Response<v1::GetSeedResponse>, Status> {
-        let state = self.read(request.metadata(), None).await?;
-        let seed = self.checked(trust::seed(&state))?;
-        Ok(Response::new(v1::GetSeedResponse {
-            header: Some(self.0.header_of(&state)),
-            valid: seed.hash.is_some(),
-            names: seed.names.into_iter().collect(),
-        }))
-    }
+pub(super) async fn get_seed(call: Call, _: v1::GetSeedRequest) -> Result<v1::GetSeedResponse> {
+    let state = call.read(None).await?;
+    let seed = call.node.checked(trust::seed(&state))?;
+    let (valid, names) = (seed.hash.is_some(), seed.names.into_iter().collect());
+    Ok(v1::GetSeedResponse { header: call.header(&state), valid, names })
+}
 
-    async fn change_seed(
-        &self,
-        request: Request<v1::ChangeSeedRequest>,
-    ) -> Result<Response<v1::ChangeSeedResponse>, Status> {
-        let (metadata, v1::ChangeSeedRequest { secret_hash, admit, revoke }) =
-            self.of_admin(request)?;
-        let hash = (!secret_hash.is_empty()).then(|| self.hash(&secret_hash)).transpose()?;
-        let checked = admit.iter().chain(&revoke).try_for_each(|name| check_endpoint(name));
-        checked.map_err(|refused| self.0.change_refused(&refused))?;
-        let [admit, revoke] = [admit, revoke].map(|names| names.into_iter().collect());
-        let header = self.change_trust(&metadata, Command::Seed { hash, admit, revoke }).await?;
-        Ok(Response::new(v1::ChangeSeedResponse { header: Some(header) }))
-    }
+pub(super) async fn change_seed(
+    call: Call,
+    request: v1::ChangeSeedRequest,
+) -> Result<v1::ChangeSeedResponse> {
+    check_secured(&call)?;
+    let v1::ChangeSeedRequest { secret_hash, admit, revoke } = request;
+    let hash = (!secret_hash.is_empty()).then(|| hash(&call, &secret_hash)).transpose()?;
+    let checked = admit.iter().chain(&revoke).try_for_each(|name| check_endpoint(name));
+    checked.map_err(|refused| call.node.change_refused(&refused))?;
+    let [admit, revoke] = [admit, revoke].map(|names| names.into_iter().collect());
+    let header = call.change_trust(Command::Seed { hash, admit, revoke }).await?;
+    Ok(v1::ChangeSeedResponse { header })
 }

@@ -1,37 +1,23 @@
 //! The service `Watch`.
 //!
-//! Each stream has a task that reads from a [`Watch`] and hands over to the connection. If the
-//! reader does not take what is there, the task gives up after a while and leaves a last word, which
-//! the reader finds behind what is already on its way. So a reader that stops reading costs the node
-//! one response and a stream's window, and for a bounded time.
+//! Each stream has a task that reads from a [`Watch`] and sends through a [`Feed`]. A reader that stops reading
+//! therefore costs the node one response and a stream's window, and only for a bounded time.
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
-use holdfast_machine::{Event, Fault, changesources, locks, masters, objects, stm, values};
+use holdfast_machine::{Event, changesources, locks, masters, objects, stm, values};
 use holdfast_proto::v1;
-use holdfast_proto::v1::watch_server::Watch as Service;
-use tokio::sync::{mpsc, oneshot};
-use tonic::{Request, Response, Status};
 
-use crate::grpc::access::link::Link;
+use super::feed::{self, Feed};
+use crate::grpc::access::link::WATCHES_MAX;
+use crate::grpc::call::{Call, Result, namespace};
 use crate::grpc::status::WatchEnded;
-use crate::grpc::{Calls, namespace};
 use crate::raft::history::watchers::{Filter, Kind};
-use crate::request::node::Node;
 use crate::request::watch::{Step, Watch};
 use crate::runtime;
 use crate::tasks::readiness::NotReady;
 
-/// Watches on one connection at most.
-const WATCHES_PER_CONNECTION_MAX: usize = 1024;
-/// How long a reader may leave a response lying before it is cut off.
-const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// How long a stream is idle before it says how far it has come, unless the reader says.
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
 /// The shortest such time, in milliseconds.
@@ -39,213 +25,105 @@ const PROGRESS_MS_MIN: u32 = 100;
 /// For how long a node that hears of no leader, or lags behind it, goes on as if it knew all there is.
 pub(crate) const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
 
-/// The service, with what it counts.
-#[derive(Clone)]
-pub(crate) struct Watches {
-    calls: Calls,
-    /// How many watches each connection has.
-    open: Arc<Mutex<HashMap<SocketAddr, usize>>>,
-}
+pub(super) type WatchStream = feed::Responses<v1::WatchResponse>;
 
-impl AsRef<Calls> for Watches {
-    fn as_ref(&self) -> &Calls {
-        &self.calls
-    }
-}
-
-impl Watches {
-    pub(crate) fn new(calls: Calls) -> Watches {
-        Watches { calls, open: Arc::default() }
-    }
-
-    fn admit(&self, connection: SocketAddr) -> Result<Admitted, usize> {
-        let mut open = self.open.lock().expect("no code panics while it holds this lock");
-        let count = open.entry(connection).or_default();
-        if *count >= WATCHES_PER_CONNECTION_MAX {
-            return Err(*count);
+pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<WatchStream> {
+    let node = &call.node;
+    let filters = filters(&namespace(request.namespace).into(), request.filters)
+        .map_err(|message| node.bad_request(message))?;
+    let progress = match request.progress_ms {
+        0 => PROGRESS_DEFAULT,
+        ms if ms < PROGRESS_MS_MIN => {
+            let message = format!("progress_ms is {ms}; the minimum is {PROGRESS_MS_MIN}");
+            return Err(node.bad_request(message));
         }
-        *count += 1;
-        Ok(Admitted { open: Arc::clone(&self.open), connection })
+        ms => Duration::from_millis(ms.into()),
+    };
+    if !node.is_in_touch(OUT_OF_TOUCH_MAX) {
+        return Err(node.watch_ended(WatchEnded::OutOfTouch));
     }
+    let permit = call.link.as_ref().map(|link| Arc::clone(&link.watches).try_acquire_owned());
+    let too_many = |_| node.watch_ended(WatchEnded::TooMany { allowed: WATCHES_MAX });
+    let permit = permit.transpose().map_err(too_many)?;
+    let cursor = match request.from_revision {
+        0 => call.read(None).await?.header().revision,
+        from => from - 1,
+    };
+    // Checked before the first response, so that the client learns at once that it must ask another node.
+    let kept = node.applied.history().behind(cursor, 0);
+    kept.map_err(|oldest| node.watch_ended(WatchEnded::Compacted { oldest }))?;
+    Ok(feed::stream(call.node, "watch", |feed| async move {
+        let (_permit, watch) = (permit, Watch::new(&feed.node.applied, filters, cursor));
+        Watcher { feed, progress, lags_since: None }.run(watch).await
+    }))
 }
 
-/// A watch's place among those of its connection, until it is dropped.
-struct Admitted {
-    open: Arc<Mutex<HashMap<SocketAddr, usize>>>,
-    connection: SocketAddr,
-}
-
-impl Drop for Admitted {
-    fn drop(&mut self) {
-        let mut open = self.open.lock().expect("no code panics while it holds this lock");
-        if let Some(count) = open.get_mut(&self.connection) {
-            *count -= 1;
-            if *count == 0 {
-                open.remove(&self.connection);
-            }
-        }
-    }
-}
-
-#[tonic::async_trait]
-impl Service for Watches {
-    type WatchStream = Responses;
-
-    async fn watch(
-        &self,
-        request: Request<v1::WatchRequest>,
-    ) -> Result<Response<Responses>, Status> {
-        let connection = request.extensions().get::<Arc<Link>>().map(|link| link.remote);
-        let (metadata, _, request) = request.into_parts();
-        let node = &self.calls.0;
-        let filters = filters(&namespace(request.namespace).into(), request.filters)
-            .map_err(|message| node.bad_request(message))?;
-        let progress = match request.progress_ms {
-            0 => PROGRESS_DEFAULT,
-            ms if ms < PROGRESS_MS_MIN => {
-                let message = format!("progress_ms is {ms}; the minimum is {PROGRESS_MS_MIN}");
-                return Err(node.bad_request(message));
-            }
-            ms => Duration::from_millis(ms.into()),
-        };
-        if !node.is_in_touch(OUT_OF_TOUCH_MAX) {
-            return Err(node.watch_ended(WatchEnded::OutOfTouch));
-        }
-        let admitted = connection.map(|connection| self.admit(connection)).transpose();
-        let admitted = admitted.map_err(|actual| {
-            node.watch_ended(WatchEnded::TooMany { actual, allowed: WATCHES_PER_CONNECTION_MAX })
-        })?;
-        let cursor = match request.from_revision {
-            0 => self.calls.read(&metadata, None).await?.header().revision,
-            from => from - 1,
-        };
-        // Before the first response: then whoever asks can tell at once, and ask another node.
-        let kept = node.applied.history().behind(cursor, 0);
-        kept.map_err(|oldest| node.watch_ended(WatchEnded::Compacted { oldest }))?;
-        let (responses, taken) = mpsc::channel(1);
-        let (last_word, ending) = oneshot::channel();
-        let mut feed = Feed { node: Arc::clone(node), progress, responses, lags_since: None };
-        runtime::spawn(async move {
-            let watch = Watch::new(&feed.node.applied, filters, cursor);
-            let ended = feed.run(watch).await;
-            let _admitted = admitted;
-            if let Some(ended) = ended {
-                // Gone with its stream: nobody is there to read it.
-                let _ = last_word.send(feed.node.watch_ended(ended));
-            }
-        });
-        Ok(Response::new(Responses { taken, ending: Some(ending) }))
-    }
-}
-
-/// What one stream is fed from.
-struct Feed {
-    node: Arc<Node>,
+/// The task of one stream.
+struct Watcher {
+    feed: Feed<v1::WatchResponse>,
     progress: Duration,
-    responses: mpsc::Sender<v1::WatchResponse>,
     /// Since when each sign of progress has found the node behind its leader.
     lags_since: Option<runtime::Instant>,
 }
 
-impl Feed {
-    /// Runs until the stream ends; says why, if it was not the reader that ended it.
-    async fn run(&mut self, mut watch: Watch) -> Option<WatchEnded> {
-        let mut sent = watch.cursor();
-        // The first one says where the stream begins.
-        let mut events = Vec::new();
+impl Watcher {
+    /// Runs until the stream ends, and returns why.
+    async fn run(mut self, mut watch: Watch) -> Result<()> {
+        // The first response has no events, and says where the stream begins.
+        let (mut sent, mut events) = (watch.cursor(), Vec::new());
         loop {
-            let through = watch.cursor();
-            let response = v1::WatchResponse { header: Some(self.node.header(through)), events };
-            let deadline = runtime::now() + UNREAD_MAX;
-            match runtime::until(deadline, self.responses.send(response)).await {
-                Some(Ok(())) => sent = through,
-                Some(Err(_)) => return None,
-                None => return Some(WatchEnded::SlowReader { last: sent }),
-            }
-            events = match self.gather(&mut watch).await? {
-                Ok(events) => events,
-                Err(ended) => return Some(ended),
-            };
+            let (node, through) = (&self.feed.node, watch.cursor());
+            let response = v1::WatchResponse { header: Some(node.header(through)), events };
+            let slow = || node.watch_ended(WatchEnded::SlowReader { last: sent });
+            self.feed.send_or(response, slow).await?;
+            sent = through;
+            events = self.gather(&mut watch).await?;
         }
     }
 
-    /// The next events that pass; none when it is time for a sign of progress. None if the reader
-    /// has gone.
-    async fn gather(
-        &mut self,
-        watch: &mut Watch,
-    ) -> Option<Result<Vec<v1::WatchEvent>, WatchEnded>> {
+    /// The next events that pass the filters. Returns no events when it is time for a sign of progress.
+    async fn gather(&mut self, watch: &mut Watch) -> Result<Vec<v1::WatchEvent>> {
         let begin = runtime::now();
-        loop {
+        let ended = loop {
             let idle = self.progress.saturating_sub(begin.elapsed());
             let step = tokio::select! {
                 step = watch.next(idle) => step,
-                () = self.responses.closed() => return None,
+                status = self.feed.closed() => return Err(status),
             };
             let run = match step {
-                Step::Idle if self.is_out_of_touch() => {
-                    return Some(Err(WatchEnded::OutOfTouch));
-                }
-                Step::Idle => return Some(Ok(Vec::new())),
-                Step::Compacted { oldest } => {
-                    return Some(Err(WatchEnded::Compacted { oldest }));
-                }
-                Step::Stopping => return Some(Err(WatchEnded::Stopping)),
+                Step::Idle if self.is_out_of_touch() => break WatchEnded::OutOfTouch,
+                Step::Idle => return Ok(Vec::new()),
+                Step::Compacted { oldest } => break WatchEnded::Compacted { oldest },
+                Step::Stopping => break WatchEnded::Stopping,
                 Step::Changes(run) => run,
             };
             let mut passed = Vec::new();
             for revision in &run.revisions {
-                let events = match revision.events() {
-                    Ok(events) => events,
-                    Err(fault) => return Some(Err(self.damaged(&fault))),
-                };
+                let events = revision.events().map_err(|fault| {
+                    self.feed.node.stop_for(format!("read a change: {fault}"));
+                    self.feed.node.watch_ended(WatchEnded::Stopping)
+                })?;
                 let events = events.iter().filter(|event| watch.passes(event));
                 passed.extend(events.map(|event| to_wire(revision.number, event)));
             }
             if !passed.is_empty() {
                 self.lags_since = None;
-                return Some(Ok(passed));
+                return Ok(passed);
             }
-        }
+        };
+        Err(self.feed.node.watch_ended(ended))
     }
 
     /// Whether other nodes may have changes that this one will not get soon. A node whose disk hangs still
     /// hears its leader, and a waiter there would never learn of its grant.
     fn is_out_of_touch(&mut self) -> bool {
         let lags = matches!(
-            self.node.readiness(),
+            self.feed.node.readiness(),
             Err(NotReady::Behind { .. } | NotReady::CatchingUp { .. })
         );
         self.lags_since = lags.then(|| self.lags_since.unwrap_or_else(runtime::now));
         self.lags_since.is_some_and(|since| since.elapsed() >= OUT_OF_TOUCH_MAX)
-            || !self.node.is_in_touch(OUT_OF_TOUCH_MAX)
-    }
-
-    fn damaged(&self, fault: &Fault) -> WatchEnded {
-        self.node.stop_for(format!("read a change: {fault}"));
-        WatchEnded::Stopping
-    }
-}
-
-/// A stream's responses, and behind them the last word of its feed.
-pub(crate) struct Responses {
-    taken: mpsc::Receiver<v1::WatchResponse>,
-    ending: Option<oneshot::Receiver<Status>>,
-}
-
-impl Stream for Responses {
-    type Item = Result<v1::WatchResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        match self.taken.poll_recv(context) {
-            Poll::Pending => return Poll::Pending,
-            Poll::Ready(Some(response)) => return Poll::Ready(Some(Ok(response))),
-            Poll::Ready(None) => {}
-        }
-        let Some(ending) = self.ending.as_mut() else { return Poll::Ready(None) };
-        let last_word = std::task::ready!(Pin::new(ending).poll(context));
-        self.ending = None;
-        Poll::Ready(last_word.ok().map(Err))
+            || !self.feed.node.is_in_touch(OUT_OF_TOUCH_MAX)
     }
 }
 
@@ -304,22 +182,14 @@ fn to_wire(revision: u64, event: &Event) -> v1::WatchEvent {
                 group: group.unwrap_or_default(),
             })
         }
-        Event::StoredObject(objects::Event::Saved { id, class_name, mod_revision, .. }) => {
-            let object_id = id;
-            Wire::StoredObjectChanged(v1::StoredObjectChanged {
-                object_id,
-                class_name,
-                mod_revision,
-            })
-        }
-        Event::StoredObject(objects::Event::Removed { id, .. }) => {
-            let (object_id, class_name, mod_revision) = (id, String::new(), 0);
-            Wire::StoredObjectChanged(v1::StoredObjectChanged {
-                object_id,
-                class_name,
-                mod_revision,
-            })
-        }
+        Event::StoredObject(event) => Wire::StoredObjectChanged(match event {
+            objects::Event::Saved { id, class_name, mod_revision, .. } => {
+                v1::StoredObjectChanged { object_id: id, class_name, mod_revision }
+            }
+            objects::Event::Removed { id, .. } => {
+                v1::StoredObjectChanged { object_id: id, ..Default::default() }
+            }
+        }),
         Event::Variable(stm::Event { key, version, .. }) => {
             Wire::VariableChanged(v1::VariableChanged { key, version })
         }

@@ -17,6 +17,8 @@ use holdfast_machine::{Applied, Fault, State};
 use holdfast_proto::peer::event::What;
 use holdfast_proto::peer::{Event, Presence};
 
+use crate::runtime::locked;
+
 /// The events that one node knows.
 #[derive(Default)]
 pub(crate) struct Events {
@@ -45,12 +47,12 @@ impl Events {
     }
 
     pub(crate) fn merge(&self, events: Vec<Event>) {
-        lock(&self.known).merge(events);
+        locked(&self.known).merge(events);
     }
 
     /// Notes that a node is silent, or that it answers, unless its last event says so.
     pub(crate) fn note_presence(&self, at_unix_ms: u64, mut presence: Presence, is_silent: bool) {
-        let mut known = lock(&self.known);
+        let mut known = locked(&self.known);
         let last = known.list.iter().find_map(|event| {
             let (id, was_silent) = list::presence(event)?;
             (id == presence.node_id).then_some((event.at_unix_ms, was_silent))
@@ -78,11 +80,11 @@ impl Events {
         wall_ms: impl Fn() -> u64,
     ) -> Result<(), Fault> {
         if applied.changes.iter().any(masters::is_of_source) {
-            lock(&self.moves).note(applied, state, wall_ms())?;
+            locked(&self.moves).note(applied, state, wall_ms())?;
         }
         for change in applied.changes.iter().filter(|change| masters::may_be_status(change)) {
             if let Some(event) = masters::take_over(change, state, &wall_ms)? {
-                lock(&self.moves).add(event);
+                locked(&self.moves).add(event);
             }
         }
         Ok(())
@@ -90,12 +92,12 @@ impl Events {
 
     /// Notes that a snapshot hides some entries.
     pub(crate) fn note_gap(&self) {
-        lock(&self.moves).forget_freed();
+        locked(&self.moves).forget_freed();
     }
 
     fn current(&self) -> MutexGuard<'_, Known> {
-        let news = lock(&self.moves).news();
-        let mut known = lock(&self.known);
+        let news = locked(&self.moves).news();
+        let mut known = locked(&self.known);
         known.merge(news);
         known
     }
@@ -112,10 +114,6 @@ impl Known {
             self.version += 1;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }
 
 #[cfg(test)]

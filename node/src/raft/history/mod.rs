@@ -226,7 +226,9 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_machine::{Entry, LogPosition, Origin, Payload, Request, State, sessions, values};
+    use holdfast_machine::{
+        Command, Entry, LogPosition, Origin, Payload, Request, State, sessions, values,
+    };
 
     use super::watchers::Kind;
     use super::*;
@@ -242,7 +244,7 @@ mod tests {
             let mut fixture =
                 Fixture { state: State::new(), history: History::within(0, bytes_max) };
             let open = sessions::Command::Open { idle_ms: 60_000 };
-            fixture.apply(vec![Request { origin: None, command: open.into_command() }]);
+            fixture.apply(vec![Request { origin: None, command: Command::Session(open) }]);
             fixture
         }
 
@@ -259,7 +261,7 @@ mod tests {
             let name = format!("object-{seq}");
             let command = values::Command::GetObjectId { namespace, name, class_name };
             let origin = Some(Origin { session: 1, seq, first_incomplete: seq, resent: false });
-            let command = holdfast_machine::Command::State(command);
+            let command = Command::State(command);
             self.apply(vec![Request { origin, command }]);
         }
 
@@ -280,16 +282,6 @@ mod tests {
         fn numbers(&self, after: u64, bytes_max: usize) -> Result<(Vec<u64>, u64), u64> {
             let run = self.history.behind(after, bytes_max)?;
             Ok((run.revisions.iter().map(|revision| revision.number).collect(), run.through))
-        }
-    }
-
-    trait IntoCommand {
-        fn into_command(self) -> holdfast_machine::Command;
-    }
-
-    impl IntoCommand for sessions::Command {
-        fn into_command(self) -> holdfast_machine::Command {
-            holdfast_machine::Command::Session(self)
         }
     }
 

@@ -1,28 +1,32 @@
-//! Connections that lead to whom they were made for.
+//! Connections that verify which member they have reached.
 //!
-//! The model: a [`Way`] is the way to one member for one purpose. It looks for the member wherever the
-//! [`Roster`] says that it may be, names looked up anew each time, and asks who answers before anything
-//! else is said. A [`Connection`] is one TCP connection and never another: tonic would make a new one
-//! unseen, to whoever listens there then. So whoever has answered once answers on that line for good,
-//! but for a proxy that hands each call to another node; that is what the names in each call and
-//! each answer are for.
+//! A [`Link`] connects to one member for one purpose. It tries each endpoint that the [`Roster`] has for the member,
+//! resolves names again each time, and asks who answers before it sends anything else.
+//!
+//! A [`Connection`] is exactly one TCP connection. tonic would reconnect silently, perhaps to another node. The node
+//! that answered first therefore answers all calls, unless a proxy hands each call to another node. To detect that,
+//! each call names its target and each answer its sender.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+#[cfg(feature = "sim")]
+use holdfast_machine::plant::{self, Plant};
 use holdfast_proto::peer;
 use holdfast_proto::peer::peer_client::PeerClient;
 use tonic::metadata::{MetadataMap, MetadataValue};
-use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Response, Status};
 
-use super::dial::deepest_cause;
-use super::{Dialer, MESSAGE_BYTES_MAX};
+use super::dial::{Channel, Dialer};
+use super::{MESSAGE_BYTES_MAX, deepest_cause};
 use crate::raft::roster::Roster;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// How long each step of a new connection to a near node may take, `Hello` among them.
 const STEP_MAX: Duration = Duration::from_millis(500);
+
+/// The generated client of the peer service.
+pub(super) type Rpc = PeerClient<Channel>;
 
 /// The metadata keys by which calls say who calls whom, and answers who gives them.
 pub(crate) mod keys {
@@ -35,23 +39,22 @@ pub(crate) mod keys {
     pub(crate) const TO_INCARNATION: &str = "holdfast-to-incarnation";
 }
 
-/// The way to one member; clones share its connection.
+/// Connects to one member on demand. Clones share the connection.
 #[derive(Clone)]
-pub(crate) struct Way {
+pub(crate) struct Link {
     pub(super) to: u64,
     pub(super) roster: Arc<Roster>,
     dialer: Dialer,
     /// Held while it is dialled, so that there is one connection.
-    line: Arc<tokio::sync::Mutex<Option<Connection>>>,
+    connection: Arc<tokio::sync::Mutex<Option<Connection>>>,
     /// When and why it was last out of reach.
     unreached: Arc<Mutex<Option<(Instant, String)>>>,
 }
 
 /// One connection to one process.
 #[derive(Clone)]
-pub(crate) struct Connection {
+pub(super) struct Connection {
     channel: Channel,
-    roster: Arc<Roster>,
     to: u64,
     incarnation: u64,
     nonce: u64,
@@ -61,35 +64,35 @@ pub(crate) struct Connection {
     is_secured: bool,
 }
 
-impl Way {
-    pub(crate) fn new(to: u64, roster: Arc<Roster>, dialer: Dialer) -> Way {
-        Way { to, roster, dialer, line: Arc::default(), unreached: Arc::default() }
+impl Link {
+    pub(super) fn new(to: u64, roster: Arc<Roster>, dialer: Dialer) -> Link {
+        Link { to, roster, dialer, connection: Arc::default(), unreached: Arc::default() }
     }
 
     /// The connection to the member, made now if there is none.
-    pub(crate) async fn line(&self) -> Result<Connection, Status> {
-        let mut line = self.line.lock().await;
-        if let Some(open) = &*line
+    pub(super) async fn connection(&self) -> Result<Connection, Status> {
+        let mut connection = self.connection.lock().await;
+        if let Some(open) = &*connection
             && self.leads_there(open)
             && open.is_secured == self.dialer.security.is_secured()
         {
             return Ok(open.clone());
         }
-        *line = None;
+        *connection = None;
         match self.dial().await {
-            Ok(open) => Ok(line.insert(open).clone()),
+            Ok(open) => Ok(connection.insert(open).clone()),
             Err(cause) => {
-                self.note_unreached(cause.clone());
+                *locked(&self.unreached) = Some((runtime::now(), cause.clone()));
                 Err(Status::unavailable(cause))
             }
         }
     }
 
-    /// Whether the process at the other end of a line is the member's newest start. Of releases that
-    /// do not name themselves no start is heard.
-    fn leads_there(&self, line: &Connection) -> bool {
+    /// Whether a connection leads to the member's newest start. Always true for releases that do not name
+    /// themselves, because their starts are not known.
+    fn leads_there(&self, connection: &Connection) -> bool {
         let newest = self.roster.nonce(self.to);
-        !line.names_itself || newest.is_none_or(|newest| newest == line.nonce)
+        !connection.names_itself || newest.is_none_or(|newest| newest == connection.nonce)
     }
 
     async fn dial(&self) -> Result<Connection, String> {
@@ -97,7 +100,7 @@ impl Way {
         let mut causes = Vec::new();
         for endpoint in &endpoints {
             match self.dial_at(endpoint).await {
-                Ok(line) => return Ok(line),
+                Ok(connection) => return Ok(connection),
                 Err(cause) => causes.push(cause),
             }
         }
@@ -112,39 +115,60 @@ impl Way {
         let greeting = self.roster.greeting(Some(self.to));
         let step = self.roster.distances.patience(self.to, STEP_MAX, 1);
         let (channel, hello) = hello(&self.roster, &self.dialer, endpoint, greeting, step).await?;
-        let (roster, to, said, place) =
-            (Arc::clone(&self.roster), self.to, hello.clone(), endpoint.to_owned());
-        let recognised = runtime::blocking(move || roster.recognise(to, &place, &said)).await;
-        recognised.map_err(|stranger| {
-            self.roster.tell(self.to, &stranger);
-            stranger.to_string()
-        })?;
-        Ok(Connection {
+        let connection = Connection {
             channel,
-            roster: Arc::clone(&self.roster),
             to: self.to,
             incarnation: hello.incarnation,
             nonce: hello.nonce,
             names_itself: hello.level >= 2,
             is_secured,
-        })
+        };
+        #[cfg(feature = "sim")]
+        if plant::is(Plant::TargetNotChecked) {
+            return Ok(Connection { names_itself: false, ..connection });
+        }
+        let (roster, to, place) = (Arc::clone(&self.roster), self.to, endpoint.to_owned());
+        let recognised = runtime::blocking(move || roster.recognise(to, &place, &hello)).await;
+        recognised.map_err(|stranger| {
+            self.roster.tell(self.to, &stranger);
+            stranger.to_string()
+        })?;
+        Ok(connection)
     }
 
-    /// Carries out a call, and returns its answer if the member has given it.
-    pub(super) async fn call<T, F>(&self, call: impl FnOnce(Connection) -> F) -> Result<T, Status>
+    /// Sends a message with `send`, and returns the answer if it comes from the member. Connects if necessary.
+    pub(super) async fn call<M, T, F>(
+        &self,
+        message: M,
+        send: impl FnOnce(Rpc, Request<M>) -> F,
+    ) -> Result<T, Status>
     where
-        F: Future<Output = Result<tonic::Response<T>, Status>>,
+        F: Future<Output = Result<Response<T>, Status>>,
     {
-        let line = self.line().await?;
-        let called = call(line.clone()).await.and_then(|response| line.answered(response));
+        self.call_on(&self.connection().await?, message, send).await
+    }
+
+    /// Like [`Link::call`], on a connection that is already open.
+    pub(super) async fn call_on<M, T, F>(
+        &self,
+        connection: &Connection,
+        message: M,
+        send: impl FnOnce(Rpc, Request<M>) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let request = connection.addressed(signed(&self.roster, message));
+        let called = send(limited(connection.channel.clone()), request).await;
+        let called = called.and_then(|response| connection.answered(response));
         if let Err(status) = &called {
-            self.ended(&line, status).await;
+            self.ended(connection, status).await;
         }
         called
     }
 
-    /// Takes note of how a call on a line ended: one that may be broken is not used again.
-    pub(crate) async fn ended(&self, line: &Connection, status: &Status) {
+    /// Drops the connection after a failed call, unless the status shows that the connection works.
+    pub(super) async fn ended(&self, connection: &Connection, status: &Status) {
         let said_by_the_node = matches!(
             status.code(),
             Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented
@@ -152,40 +176,29 @@ impl Way {
         if said_by_the_node {
             return;
         }
-        let mut present = self.line.lock().await;
-        present.take_if(|open| open.nonce == line.nonce);
+        let mut present = self.connection.lock().await;
+        present.take_if(|open| open.nonce == connection.nonce);
     }
 
-    /// Returns once the process at the other end of a line has been replaced by a new start.
-    pub(crate) async fn replaced(&self, line: &Connection) {
-        while self.leads_there(line) {
+    /// Returns when a new start has replaced the process at the other end of a connection.
+    pub(super) async fn replaced(&self, connection: &Connection) {
+        while self.leads_there(connection) {
             self.roster.renewed().await;
         }
     }
 
-    /// Notes that the node cannot be reached now, and why.
-    fn note_unreached(&self, cause: String) {
-        let mut unreached = self.unreached.lock().expect("no code panics while it holds this lock");
-        *unreached = Some((runtime::now(), cause));
-    }
-
     /// Why the node could not be reached, if that was not longer ago than this: then it is pointless
     /// to dial it again.
-    pub(crate) fn unreached_within(&self, pause: Duration) -> Option<String> {
-        let unreached = self.unreached.lock().expect("no code panics while it holds this lock");
+    pub(super) fn unreached_within(&self, pause: Duration) -> Option<String> {
+        let unreached = locked(&self.unreached);
         let (at, cause) = unreached.as_ref()?;
         (runtime::now() < *at + pause).then(|| cause.clone())
     }
 }
 
 impl Connection {
-    pub(crate) fn rpc(&self) -> PeerClient<Channel> {
-        limited(self.channel.clone())
-    }
-
-    /// A request that says who sends it, and whom it is for.
-    pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
-        let mut request = signed(&self.roster, message);
+    /// Names the target in a request.
+    fn addressed<T>(&self, mut request: Request<T>) -> Request<T> {
         let metadata = request.metadata_mut();
         metadata.insert(keys::TO_NODE, MetadataValue::from(self.to));
         metadata.insert(keys::TO_INCARNATION, MetadataValue::from(self.incarnation));
@@ -193,7 +206,7 @@ impl Connection {
     }
 
     /// What was answered, if the member has answered and nobody else.
-    pub(crate) fn answered<T>(&self, response: tonic::Response<T>) -> Result<T, Status> {
+    fn answered<T>(&self, response: Response<T>) -> Result<T, Status> {
         if self.names_itself {
             let by = (number(response.metadata(), keys::NODE), self.to);
             let directory = (number(response.metadata(), keys::INCARNATION), self.incarnation);
@@ -221,9 +234,9 @@ pub(crate) fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
 }
 
 /// A request that says who sends it.
-fn signed<T>(roster: &Roster, message: T) -> tonic::Request<T> {
+fn signed<T>(roster: &Roster, message: T) -> Request<T> {
     let own = roster.own();
-    let mut request = tonic::Request::new(message);
+    let mut request = Request::new(message);
     let metadata = request.metadata_mut();
     let cluster = MetadataValue::try_from(&own.cluster_id);
     metadata.insert(keys::CLUSTER, cluster.expect("a UUID, or nothing, is plain ASCII"));
@@ -273,7 +286,7 @@ pub(super) async fn hello(
     Ok((channel, answer))
 }
 
-fn limited(channel: Channel) -> PeerClient<Channel> {
+fn limited(channel: Channel) -> Rpc {
     PeerClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)

@@ -9,54 +9,54 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::connection::{Connection, Way, cause};
+use super::connection::{Connection, Link, Rpc, cause};
 use super::snapshot;
 use crate::raft::convert;
 use crate::raft::replication::appends::{Answer, Answers, Append};
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use crate::runtime;
 
-impl Way {
+impl Link {
     /// Sends the appends of a channel on one stream.
     pub(crate) fn appends(&self, requests: mpsc::Receiver<Append>) -> Answers {
-        let way = self.clone();
+        let link = self.clone();
         let opened = async move {
-            let roster = Arc::clone(&way.roster);
+            let roster = Arc::clone(&link.roster);
             let requests = ReceiverStream::new(requests).map(move |request| {
                 let synced = roster.synced(request.vote.leader_id.term);
                 convert::append_to_wire(request, synced)
             });
-            let opened = way.call(async |line| {
-                let opened = line.rpc().stream_append(line.request(requests)).await?;
-                Ok(opened.map(|answers| (line, answers)))
-            });
-            match opened.await {
-                Ok((line, answers)) => {
-                    stream::unfold((way, line, answers), async |(way, line, mut answers)| {
-                        let answer = way.next_answer(&line, &mut answers).await?;
-                        Some((answer, (way, line, answers)))
-                    })
-                    .boxed()
-                }
-                Err(status) => stream::iter([Err(cause(&status))]).boxed(),
-            }
+            let opened = async {
+                let connection = link.connection().await?;
+                let send = async |mut rpc: Rpc, request| rpc.stream_append(request).await;
+                Ok((link.call_on(&connection, requests, send).await?, connection))
+            };
+            let (answers, connection) = match opened.await {
+                Ok(opened) => opened,
+                Err(status) => return stream::iter([Err(cause(&status))]).boxed(),
+            };
+            stream::unfold((link, connection, answers), async |(link, connection, mut answers)| {
+                let answer = link.next_answer(&connection, &mut answers).await?;
+                Some((answer, (link, connection, answers)))
+            })
+            .boxed()
         };
         opened.flatten_stream().boxed()
     }
 
     async fn next_answer(
         &self,
-        line: &Connection,
+        connection: &Connection,
         answers: &mut Streaming<peer::AppendResponse>,
     ) -> Option<Result<Answer, String>> {
         let answer = runtime::select! {
             answer = answers.message() => answer.transpose()?,
             // A machine that was switched off has closed nothing.
-            () = self.replaced(line) => Err(Status::unavailable("it has restarted")),
+            () = self.replaced(connection) => Err(Status::unavailable("it has restarted")),
         };
         match &answer {
             Ok(answer) => self.roster.notices.set_watched(self.to, answer.has_watches),
-            Err(status) => self.ended(line, status).await,
+            Err(status) => self.ended(connection, status).await,
         }
         let answer = answer.map_err(|status| cause(&status));
         Some(answer.and_then(|it| convert::appended_from_wire(it).map_err(|why| why.to_string())))
@@ -67,7 +67,7 @@ impl Way {
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, String> {
         let request = convert::vote_request_to_wire(&request);
-        voted(self.call(async |line| line.rpc().vote(line.request(request)).await).await)
+        voted(self.call(request, async |mut rpc: Rpc, request| rpc.vote(request).await).await)
     }
 
     pub(crate) async fn pre_vote(
@@ -75,7 +75,7 @@ impl Way {
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, String> {
         let request = convert::vote_request_to_wire(&request);
-        voted(self.call(async |line| line.rpc().pre_vote(line.request(request)).await).await)
+        voted(self.call(request, async |mut rpc: Rpc, request| rpc.pre_vote(request).await).await)
     }
 
     pub(crate) async fn transfer_leader(
@@ -88,7 +88,7 @@ impl Way {
             last_log_id: request.last_log_id().copied().map(convert::log_id_to_wire),
         };
         let called =
-            self.call(async |line| line.rpc().transfer_leader(line.request(request)).await);
+            self.call(request, async |mut rpc: Rpc, request| rpc.transfer_leader(request).await);
         called.await.map(drop).map_err(|status| cause(&status))
     }
 
@@ -100,7 +100,7 @@ impl Way {
     ) -> Result<Vote, String> {
         let (frames, taken) = snapshot::watched(snapshot::frames(vote, &sent));
         let sending =
-            self.call(async |line| line.rpc().install_snapshot(line.request(frames)).await);
+            self.call(frames, async |mut rpc: Rpc, request| rpc.install_snapshot(request).await);
         runtime::select! {
             stalled = taken.stalls(snapshot::FRAME_MAX, snapshot::INSTALL_MAX) => {
                 tracing::warn!("n{} has stopped receiving the snapshot: {stalled}", self.to);

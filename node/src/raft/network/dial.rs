@@ -8,14 +8,14 @@ use std::time::Duration;
 use holdfast_proto::tls::{self, Transport};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
-use tonic::transport::{Channel, Endpoint};
+pub(super) use tonic::transport::Channel;
+use tonic::transport::Endpoint;
 
+use super::{STEP_MAX, deepest_cause};
 use crate::raft::roster::Roster;
 use crate::runtime;
 use crate::security::{Security, certificates};
 
-/// How long each step of a connection may take if the distance is not known: a step is one round trip.
-pub(super) const STEP_MAX: Duration = Duration::from_secs(1);
 /// Pings on every connection, also idle ones: a peer that is gone without a word is noticed after
 /// the sum of the two.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
@@ -151,9 +151,4 @@ async fn open(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStre
         socket.bind(SocketAddr::new(source, 0))?;
     }
     socket.connect(address).await
-}
-
-/// The outer errors only name the layers of the transport.
-pub(super) fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), deepest_cause)
 }

@@ -9,12 +9,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::Dialer;
-use super::connection::{self, Connection, Way};
-use super::dial::STEP_MAX;
+use super::connection::{self, Link, Rpc};
+use super::{Dialer, STEP_MAX};
 use crate::raft::peer::{Own, PeerError};
 use crate::raft::roster::Roster;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 use crate::security::Security;
 
 /// For how long a leader that could not be reached is not dialled again for writes: while it is dead
@@ -26,12 +25,12 @@ const REDIAL_FORWARD_AFTER: Duration = Duration::from_millis(20);
 pub(crate) struct Peers {
     roster: Arc<Roster>,
     dialer: Dialer,
-    ways: Arc<Mutex<BTreeMap<u64, Way>>>,
+    links: Arc<Mutex<BTreeMap<u64, Link>>>,
 }
 
 impl Peers {
     pub(crate) fn new(roster: Roster, dialer: Dialer) -> Peers {
-        Peers { roster: Arc::new(roster), dialer, ways: Arc::default() }
+        Peers { roster: Arc::new(roster), dialer, links: Arc::default() }
     }
 
     pub(crate) fn roster(&self) -> &Arc<Roster> {
@@ -50,29 +49,29 @@ impl Peers {
         self.roster.own()
     }
 
-    /// A way to a member with a connection of its own.
-    pub(crate) fn way(&self, to: u64) -> Way {
-        Way::new(to, Arc::clone(&self.roster), self.dialer.clone())
+    /// A link to a member with a separate connection.
+    pub(crate) fn link(&self, to: u64) -> Link {
+        Link::new(to, Arc::clone(&self.roster), self.dialer.clone())
     }
 
-    /// The way to a member that all small calls share, votes among them: openraft asks for a new client
-    /// at each election, and a connection that is there answers sooner.
-    pub(crate) fn shared_way(&self, to: u64) -> Way {
-        let mut ways = self.ways.lock().expect("no code panics while it holds this lock");
-        ways.entry(to).or_insert_with(|| self.way(to)).clone()
+    /// The link that all small calls to a member share, including votes. openraft asks for a new client at each
+    /// election, and an open connection answers sooner.
+    pub(crate) fn shared_link(&self, to: u64) -> Link {
+        locked(&self.links).entry(to).or_insert_with(|| self.link(to)).clone()
     }
 
-    /// Carries out a call on the shared way to a member.
-    async fn call<T, F>(
+    /// Makes a call on the shared link to a member.
+    async fn call<M, T, F>(
         &self,
         node: u64,
         deadline: Instant,
-        call: impl FnOnce(Connection) -> F,
+        message: M,
+        send: impl FnOnce(Rpc, tonic::Request<M>) -> F,
     ) -> Result<T, PeerError>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        match runtime::until(deadline, self.shared_way(node).call(call)).await {
+        match runtime::until(deadline, self.shared_link(node).call(message, send)).await {
             Some(Ok(answer)) => Ok(answer),
             Some(Err(status)) => Err(PeerError::Failed { node, cause: connection::cause(&status) }),
             None => Err(PeerError::Failed { node, cause: "no answer in time".to_owned() }),
@@ -96,10 +95,10 @@ impl Peers {
     ) -> Result<peer::LogId, PeerError> {
         let timeout = deadline.saturating_duration_since(runtime::now());
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let response = self.call(leader, deadline, async |line| {
-            line.rpc().read_index(line.request(peer::ReadIndexRequest { timeout_ms })).await
-        });
-        response.await?.read_log_id.ok_or_else(|| PeerError::Failed {
+        let request = peer::ReadIndexRequest { timeout_ms };
+        let send = async |mut rpc: Rpc, request| rpc.read_index(request).await;
+        let response = self.call(leader, deadline, request, send).await?;
+        response.read_log_id.ok_or_else(|| PeerError::Failed {
             node: leader,
             cause: "the answer has no log id".to_owned(),
         })
@@ -112,8 +111,8 @@ impl Peers {
         index: u64,
         deadline: Instant,
     ) -> Result<peer::DigestResponse, PeerError> {
-        let request = peer::DigestRequest { index };
-        self.call(node, deadline, async |line| line.rpc().digest(line.request(request)).await).await
+        let send = async |mut rpc: Rpc, request| rpc.digest(request).await;
+        self.call(node, deadline, peer::DigestRequest { index }, send).await
     }
 
     /// Another node's copy of a body, if it has an intact one.
@@ -124,8 +123,8 @@ impl Peers {
         deadline: Instant,
     ) -> Result<Option<bytes::Bytes>, PeerError> {
         let request = peer::BodyRequest { hash: hash.to_vec().into() };
-        let ask = async |line: Connection| line.rpc().body(line.request(request)).await;
-        Ok(self.call(node, deadline, ask).await?.body)
+        let send = async |mut rpc: Rpc, request| rpc.body(request).await;
+        Ok(self.call(node, deadline, request, send).await?.body)
     }
 
     /// How much of another node's disk is free.
@@ -134,8 +133,8 @@ impl Peers {
         node: u64,
         deadline: Instant,
     ) -> Result<peer::SpaceResponse, PeerError> {
-        let request = peer::SpaceRequest {};
-        self.call(node, deadline, async |line| line.rpc().space(line.request(request)).await).await
+        let send = async |mut rpc: Rpc, request| rpc.space(request).await;
+        self.call(node, deadline, peer::SpaceRequest {}, send).await
     }
 
     /// The reports that another node has, and the round trip of that call. An older release has no reports.
@@ -143,12 +142,11 @@ impl Peers {
         &self,
         node: u64,
     ) -> Result<(peer::ReportResponse, Duration), String> {
-        let way = self.shared_way(node);
-        way.line().await.map_err(|status| connection::cause(&status))?;
+        let link = self.shared_link(node);
+        link.connection().await.map_err(|status| connection::cause(&status))?;
         let sent = runtime::now();
-        let called =
-            way.call(async |line| line.rpc().report(line.request(peer::ReportRequest {})).await);
-        match called.await {
+        let send = async |mut rpc: Rpc, request| rpc.report(request).await;
+        match link.call(peer::ReportRequest {}, send).await {
             Ok(reports) => Ok((reports, sent.elapsed())),
             Err(status) if status.code() == Code::Unimplemented => {
                 Ok((Default::default(), sent.elapsed()))
@@ -163,9 +161,8 @@ impl Peers {
         node: u64,
         events: Vec<peer::Event>,
     ) -> Option<Vec<peer::Event>> {
-        let request = peer::EventsRequest { events };
-        let ask = async |line: Connection| line.rpc().events(line.request(request)).await;
-        match self.shared_way(node).call(ask).await {
+        let send = async |mut rpc: Rpc, request| rpc.events(request).await;
+        match self.shared_link(node).call(peer::EventsRequest { events }, send).await {
             Ok(answer) => Some(answer.events),
             Err(status) => (status.code() == Code::Unimplemented).then(Vec::new),
         }
@@ -210,19 +207,17 @@ impl Peers {
         deadline: Instant,
     ) -> Result<ForwardStream, PeerError> {
         let not_sent = |cause: String| PeerError::NotSent { node: leader, cause };
-        let way = self.shared_way(leader);
-        if let Some(cause) = way.unreached_within(REDIAL_FORWARD_AFTER) {
+        let link = self.shared_link(leader);
+        if let Some(cause) = link.unreached_within(REDIAL_FORWARD_AFTER) {
             return Err(not_sent(cause));
         }
-        match runtime::until(deadline, way.line()).await {
+        match runtime::until(deadline, link.connection()).await {
             Some(Ok(_)) => {}
             Some(Err(status)) => return Err(not_sent(status.message().to_owned())),
             None => return Err(not_sent("no answer".to_owned())),
         }
-        let opened = self.call(leader, deadline, async |line| {
-            line.rpc().forward(line.request(ReceiverStream::new(requests))).await
-        });
-        let opened = opened.await?;
+        let send = async |mut rpc: Rpc, request| rpc.forward(request).await;
+        let opened = self.call(leader, deadline, ReceiverStream::new(requests), send).await?;
         Ok(ForwardStream { node: leader, opened })
     }
 }

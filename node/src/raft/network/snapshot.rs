@@ -28,8 +28,8 @@ use crate::store::{Building, StateStore};
 
 /// The longest run of row bytes in one frame.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Frames that wait for the connection at most.
-const FRAMES_AHEAD: usize = 4;
+/// The most frames that wait for the connection. The simulation has one thread, so its sender must never block.
+const FRAMES_AHEAD: usize = if cfg!(feature = "sim") { 1 << 20 } else { 4 };
 /// For how long a receiver may take no frame: one is 1 MiB, and goes to its disk at most.
 pub(super) const FRAME_MAX: Duration = Duration::from_secs(30);
 /// How long it may take to build the state and make it durable once all frames are there. The log is
@@ -263,7 +263,7 @@ impl Received {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
     use crate::raft::storage::machine::snapshot_meta;

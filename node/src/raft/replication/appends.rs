@@ -17,7 +17,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::mpsc;
 
 use crate::raft::convert;
-use crate::raft::network::Way;
+use crate::raft::network::Link;
 use crate::raft::roster::Roster;
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::raft::types::{LogId, TypeConfig};
@@ -65,7 +65,7 @@ pub(crate) fn check(append: &Append) -> Result<(), Inconsistent> {
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) id: u64,
-    pub(crate) way: Way,
+    pub(crate) link: Link,
     pub(crate) roster: Arc<Roster>,
 }
 
@@ -92,7 +92,7 @@ impl Appends {
     /// `ahead`: how many appends may wait for the transport.
     pub(crate) fn open(target: &Target, ahead: usize) -> Appends {
         let (requests, taken) = mpsc::channel(ahead);
-        let (answers, unanswered) = (target.way.appends(taken), VecDeque::new());
+        let (answers, unanswered) = (target.link.appends(taken), VecDeque::new());
         let silent_since = runtime::now();
         Appends { target: target.clone(), requests, answers, unanswered, silent_since }
     }

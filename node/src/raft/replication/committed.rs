@@ -19,9 +19,10 @@ use std::sync::OnceLock;
 use openraft::storage::RaftLogReader as _;
 
 use super::appends::Append;
+use crate::raft::Raft;
 use crate::raft::storage::log::Log;
 use crate::raft::storage::machine::Applied;
-use crate::raft::types::{LogId, Raft};
+use crate::raft::types::LogId;
 use crate::runtime::watch;
 
 /// What this node knows to be committed.

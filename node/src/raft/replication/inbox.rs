@@ -10,9 +10,10 @@ use openraft::raft::{SnapshotResponse, StreamAppendError, VoteRequest, VoteRespo
 use super::appends::{self, Answer, Append};
 use super::committed::Committed;
 use super::lag::Lag;
+use crate::raft::Raft;
 use crate::raft::roster::Roster;
 use crate::raft::storage::machine::Applied;
-use crate::raft::types::{Raft, Snapshot, TypeConfig, Vote};
+use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use crate::runtime::Pace;
 
 /// Consensus has stopped.

@@ -3,10 +3,10 @@
 //! The model is that of the Raft dissertation, section 4.2.1: catching up goes in rounds, and each round ends when
 //! the node has applied what was committed at its start. A node has caught up once a round was short.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// The longest round of a node that keeps up: several round trips at the longest distance.
 const ROUND_MAX: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ impl Lag {
 
     /// Notes that a snapshot up to an index is arriving.
     pub(crate) fn awaits_snapshot(&self, index: u64) {
-        let mut rounds = self.lock();
+        let mut rounds = locked(&self.0);
         let committed = rounds.map_or(index, |rounds| rounds.committed.max(index));
         *rounds = Some(Rounds::first(runtime::now(), committed));
     }
@@ -48,7 +48,7 @@ impl Lag {
     }
 
     fn heard_at(&self, now: Instant, committed: u64, applied: u64) {
-        let mut rounds = self.lock();
+        let mut rounds = locked(&self.0);
         let committed = rounds.map_or(committed, |rounds| rounds.committed.max(committed));
         *rounds = Some(match *rounds {
             Some(last) if now > last.heard + SILENCE_MAX => Rounds::first(now, committed),
@@ -59,13 +59,9 @@ impl Lag {
     }
 
     fn behind_at(&self, now: Instant, applied: u64) -> Option<u64> {
-        let rounds = (*self.lock())?;
+        let rounds = (*locked(&self.0))?;
         let keeps_up = rounds.is_short(now) && (rounds.kept_up || applied >= rounds.goal);
         (applied < rounds.committed && !keeps_up).then_some(rounds.committed)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Rounds>> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -22,7 +22,7 @@ use super::appends::{Answer, Append, Appends, Target};
 use super::entries::Replication;
 use super::heartbeats::Heartbeats;
 use super::transfers::Stage;
-use crate::raft::network::{Peers, Way};
+use crate::raft::network::{Link, Peers};
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::storage::image::Image;
 use crate::raft::storage::log::Log;
@@ -45,7 +45,7 @@ pub(crate) struct Outbox {
     node: Factory,
     target: u64,
     /// For entries or snapshots; it connects when it is first used.
-    way: Way,
+    link: Link,
     appends: Appending,
 }
 
@@ -61,10 +61,10 @@ impl Factory {
         member: &Member,
         appends: impl FnOnce(Target) -> Appending,
     ) -> Outbox {
-        let (way, roster) = (self.peers.way(id), Arc::clone(self.peers.roster()));
+        let (link, roster) = (self.peers.link(id), Arc::clone(self.peers.roster()));
         roster.add_member(id, member);
-        let appends = appends(Target { id, way: way.clone(), roster });
-        Outbox { node: self.clone(), target: id, way, appends }
+        let appends = appends(Target { id, link: link.clone(), roster });
+        Outbox { node: self.clone(), target: id, link, appends }
     }
 }
 
@@ -77,22 +77,22 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 
     async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> Outbox {
         self.outbox(target, member, |target| {
-            let target = Target { way: self.peers.shared_way(target.id), ..target };
+            let target = Target { link: self.peers.shared_link(target.id), ..target };
             Appending::Heartbeats(Heartbeats::start(target, self.pace.heartbeat()))
         })
     }
 }
 
 impl Outbox {
-    fn shared(&self) -> Way {
-        self.node.peers.shared_way(self.target)
+    fn shared(&self) -> Link {
+        self.node.peers.shared_link(self.target)
     }
 
     /// Names the changes of term that a snapshot hides, so that a node with another history stops before it loses it.
     async fn name_terms(&mut self, vote: Vote, leader_commit: Option<LogId>) -> Result<(), String> {
         let ids = self.node.log.purged_terms();
         let roster = Arc::clone(self.node.peers.roster());
-        let target = Target { id: self.target, way: self.way.clone(), roster };
+        let target = Target { id: self.target, link: self.link.clone(), roster };
         let mut appends = Appends::open(&target, ids.len().max(1));
         for prev_log_id in ids.into_iter().map(Some) {
             appends.send(Append { vote, prev_log_id, leader_commit, entries: Vec::new() })?;
@@ -175,7 +175,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
         let (roster, sent) = (self.node.peers.roster(), runtime::now());
         if !roster.candidacy.may_ask(self.target, |node, trips| roster.distances.trips(node, trips))
         {
-            return Err(unreachable("an answer may still be on its way"));
+            return Err(unreachable("an answer may still be on its link"));
         }
         let response = in_time(&option, self.shared().pre_vote(request)).await?;
         if response.vote_granted && roster.candidacy.has_yielded_since(sent) {
@@ -212,7 +212,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
             } else {
                 announce(Stage::Sending);
             }
-            self.way.install_snapshot(vote, snapshot).await
+            self.link.install_snapshot(vote, snapshot).await
         };
         let vote = runtime::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),

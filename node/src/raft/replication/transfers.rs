@@ -5,10 +5,10 @@
 //! need the next snapshot, for ever if writes are fast enough (N3).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// For how long the log is held for one node, from the beginning of its transfer. Longer than a
 /// transfer of the largest state takes; a node that is slower than that must not fill the disk.
@@ -50,13 +50,13 @@ impl Transfers {
     /// Notes that a snapshot up to `index` goes to `node` from now on.
     pub(crate) fn begin(&self, node: u64, index: u64) -> UnderWay {
         let transfer = Transfer { index, began: runtime::now(), under_way: true };
-        self.lock().insert(node, transfer);
+        locked(&self.holds).insert(node, transfer);
         UnderWay { transfers: self.clone(), node }
     }
 
     /// Whether an attempt has come further than those before. A node that is down is tried ten times a second.
     pub(crate) fn advance(&self, node: u64, term: u64, stage: Stage) -> bool {
-        let mut attempts = self.attempts();
+        let mut attempts = locked(&self.attempts);
         let is_further = attempts.get(&node).is_none_or(|before| *before < (term, stage));
         if is_further {
             attempts.insert(node, (term, stage));
@@ -66,7 +66,7 @@ impl Transfers {
 
     /// Notes that the next snapshot for a node is a new one.
     pub(crate) fn installed(&self, node: u64) {
-        self.attempts().remove(&node);
+        locked(&self.attempts).remove(&node);
     }
 
     /// The index behind which every entry is still needed, if any is.
@@ -79,7 +79,7 @@ impl Transfers {
         matched: &BTreeMap<u64, Option<u64>>,
         purgeable: u64,
     ) -> Option<u64> {
-        let mut transfers = self.lock();
+        let mut transfers = locked(&self.holds);
         transfers.retain(|node, transfer| {
             let Some(matched) = matched.get(node) else { return false };
             let has_ended = now.saturating_duration_since(transfer.began) > HOLD_MAX;
@@ -98,32 +98,24 @@ impl Transfers {
     /// Ends the hold for a node that has not answered for too long, unless its transfer is still under way.
     pub(crate) fn note_silence(&self, node: u64, silence: Duration) {
         if silence > SILENCE_MAX {
-            self.lock().retain(|other, transfer| *other != node || transfer.under_way);
+            locked(&self.holds).retain(|other, transfer| *other != node || transfer.under_way);
         }
     }
 
     /// Whether a snapshot is on its way to a node.
     pub(crate) fn is_under_way(&self, node: u64) -> bool {
-        self.lock().get(&node).is_some_and(|transfer| transfer.under_way)
+        locked(&self.holds).get(&node).is_some_and(|transfer| transfer.under_way)
     }
 
     /// Forgets all holds: this node does not lead any more.
     pub(crate) fn clear(&self) {
-        self.lock().clear();
-    }
-
-    fn attempts(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, Stage)>> {
-        self.attempts.lock().expect("no code panics while it holds this lock")
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Transfer>> {
-        self.holds.lock().expect("no code panics while it holds this lock")
+        locked(&self.holds).clear();
     }
 }
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
-        if let Some(transfer) = self.transfers.lock().get_mut(&self.node) {
+        if let Some(transfer) = locked(&self.transfers.holds).get_mut(&self.node) {
             transfer.under_way = false;
         }
     }
@@ -189,7 +181,7 @@ mod tests {
     fn a_hold_has_an_end() {
         let transfers = Transfers::default();
         let _transfer = transfers.begin(NEW, 100);
-        let begun = transfers.lock()[&NEW].began;
+        let begun = locked(&transfers.holds)[&NEW].began;
         assert_eq!(transfers.hold(begun + HOLD_MAX, &matched(None), 500), Some(100));
         let beyond = begun + HOLD_MAX + Duration::from_millis(1);
         assert_eq!(transfers.hold(beyond, &matched(None), 500), None);

@@ -7,10 +7,10 @@
 //! Only liveness depends on this module.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// For how many round trips a node waits for the leader that it heard, or the candidate that it voted for. TCP
 /// needs about two to resend a lost packet.
@@ -42,17 +42,17 @@ struct Inner {
 impl Candidacy {
     /// Notes that a node leads, or is about to.
     pub(crate) fn await_leader(&self, node: u64) {
-        self.lock().awaited = Some((node, runtime::now()));
+        locked(&self.0).awaited = Some((node, runtime::now()));
     }
 
     /// Stops waiting for a leader whose process has ended.
     pub(crate) fn leader_ended(&self) {
-        self.lock().awaited = None;
+        locked(&self.0).awaited = None;
     }
 
     /// Whether to send a voter a pre-vote now. `trips` gives the time of so many round trips to a node.
     pub(crate) fn may_ask(&self, voter: u64, trips: impl Fn(u64, u32) -> Duration) -> bool {
-        let (mut inner, now) = (self.lock(), runtime::now());
+        let (mut inner, now) = (locked(&self.0), runtime::now());
         let leader = inner.awaited.map(|(node, at)| at + trips(node, LEADER_TRIPS));
         let answer = inner.asked.get(&voter).map(|at| *at + trips(voter, ANSWER_TRIPS));
         let may_ask = leader.max(answer).is_none_or(|awaited| awaited <= now);
@@ -64,7 +64,7 @@ impl Candidacy {
 
     /// Notes that a voter is asked for its vote in a term.
     pub(crate) fn stands(&self, voter: u64, term: u64) {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.0);
         inner.asked.insert(voter, runtime::now());
         if term > inner.campaigns.0 {
             inner.campaigns = (term, inner.campaigns.1 + 1);
@@ -73,7 +73,7 @@ impl Candidacy {
 
     /// Notes that this node has granted a pre-vote for a term to a node with a lower id.
     pub(crate) fn yields(&self, candidate: u64, term: u64) {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.0);
         let before = inner.yields.get(&candidate).filter(|(asked, _)| *asked == term);
         let count = before.map_or(0, |(_, count)| *count);
         if count < YIELDS_MAX {
@@ -85,16 +85,12 @@ impl Candidacy {
     /// Whether a pre-vote that was sent at `sent` has crossed that of a node with a lower id. If both went on to
     /// stand, each would vote for itself.
     pub(crate) fn has_yielded_since(&self, sent: Instant) -> bool {
-        self.lock().yielded.is_some_and(|yielded| yielded > sent)
+        locked(&self.0).yielded.is_some_and(|yielded| yielded > sent)
     }
 
     /// The number of elections in which this process has asked others for votes.
     pub(crate) fn campaigns(&self) -> u64 {
-        self.lock().campaigns.1
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        locked(&self.0).campaigns.1
     }
 }
 
@@ -121,7 +117,7 @@ mod tests {
     fn a_node_yields_twice_to_a_candidate_for_a_term() {
         let (candidacy, sent) = (Candidacy::default(), runtime::now() - Duration::from_millis(1));
         let yields = |term| {
-            candidacy.lock().yielded = None;
+            locked(&candidacy.0).yielded = None;
             candidacy.yields(1, term);
             candidacy.has_yielded_since(sent)
         };

@@ -4,10 +4,10 @@
 //! distance needs no setting, and one far node does not slow the waits between near ones.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// The round trip that is assumed for a link without a recent measurement: the longest that Holdfast supports.
 const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
@@ -41,7 +41,7 @@ pub(crate) struct Link {
 impl Distances {
     /// Notes a call that began at `began` and was answered after one round trip.
     pub(crate) fn answered(&self, node: u64, began: Instant, round_trip: Duration) {
-        let mut links = self.lock();
+        let mut links = locked(&self.0);
         let link = links.entry(node).or_insert_with(|| Link::new(began));
         if link.failed_at.take().is_some() {
             link.since = runtime::now();
@@ -57,7 +57,7 @@ impl Distances {
 
     /// Notes a call that began at `began` and failed.
     pub(crate) fn failed(&self, node: u64, began: Instant, cause: String) {
-        let mut links = self.lock();
+        let mut links = locked(&self.0);
         let link = links.entry(node).or_insert_with(|| Link::new(began));
         if link.failed_at.replace(began).is_none() {
             link.since = began;
@@ -67,12 +67,12 @@ impl Distances {
 
     /// Forgets a node that is no longer a member.
     pub(crate) fn forget(&self, node: u64) {
-        self.lock().remove(&node);
+        locked(&self.0).remove(&node);
     }
 
     /// `None` before the first call has ended.
     pub(crate) fn link(&self, node: u64) -> Option<Link> {
-        self.lock().get(&node).cloned()
+        locked(&self.0).get(&node).cloned()
     }
 
     /// So many measured round trips to a node; zero if none was measured. For waits that hold something back.
@@ -92,16 +92,12 @@ impl Distances {
 
     /// As [`Distances::patience`], for work that may involve any node that answers.
     pub(crate) fn patience_for_any(&self, work: Duration, trips: u32) -> Duration {
-        let farthest = self.lock().values().filter_map(Link::round_trip).max();
+        let farthest = locked(&self.0).values().filter_map(Link::round_trip).max();
         work + with_jitter(farthest.unwrap_or_default()) * trips
     }
 
     fn round_trip(&self, node: u64) -> Option<Duration> {
-        self.lock().get(&node)?.round_trip()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Link>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        locked(&self.0).get(&node)?.round_trip()
     }
 }
 
@@ -158,7 +154,7 @@ mod tests {
         assert_eq!(distances.patience(3, WORK, 2).as_millis(), 950);
         assert_eq!(distances.trips(3, 4), Duration::ZERO);
         assert_eq!(distances.patience_for_any(WORK, 2).as_millis(), 56);
-        distances.lock().get_mut(&2).expect("measured").measured_at -= MEASURED_FOR;
+        locked(&distances.0).get_mut(&2).expect("measured").measured_at -= MEASURED_FOR;
         assert_eq!(distances.patience(2, WORK, 2).as_millis(), 950, "too long ago");
     }
 

@@ -6,11 +6,11 @@
 //! Here an answer counts only for the time and the term of its own append.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use tokio::sync::Notify;
 
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// The contact with each other node, in the latest term in which this node led.
 #[derive(Default)]
@@ -65,7 +65,7 @@ impl Followed {
 
     /// `None` if the node was not addressed in that term.
     pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Contact> {
-        self.lock().get(&node).filter(|contact| contact.term == term).cloned()
+        locked(&self.contacts).get(&node).filter(|contact| contact.term == term).cloned()
     }
 
     /// Returns once a majority of each of these sets of voters is known to have followed this node, as the leader
@@ -87,7 +87,7 @@ impl Followed {
     }
 
     fn is_after(&self, moment: Instant, term: u64, own: u64, voters: &[BTreeSet<u64>]) -> bool {
-        let contacts = self.lock();
+        let contacts = locked(&self.contacts);
         let is_after = |contact: &Contact| contact.term == term && contact.sent >= Some(moment);
         let follows = |id: &&u64| **id == own || contacts.get(id).is_some_and(is_after);
         voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
@@ -102,7 +102,7 @@ impl Followed {
             error: None,
             entries_error: None,
         };
-        let mut contacts = self.lock();
+        let mut contacts = locked(&self.contacts);
         let contact = contacts.entry(node).or_insert_with(new);
         if contact.term < term {
             *contact = new();
@@ -110,10 +110,6 @@ impl Followed {
         if contact.term == term {
             change(contact);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Contact>> {
-        self.contacts.lock().expect("no code panics while it holds this lock")
     }
 }
 

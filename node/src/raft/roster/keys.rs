@@ -6,11 +6,11 @@
 //! Invariant: a node that is known to be removed has no key, whoever vouches for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::MutexGuard;
 
 use holdfast_proto::peer;
 
 use super::Roster;
+use crate::runtime::locked;
 
 #[derive(Default)]
 pub(super) struct Vouched {
@@ -21,7 +21,7 @@ pub(super) struct Vouched {
 impl Roster {
     /// The member that has this key.
     pub(crate) fn holder(&self, key: &str) -> Option<u64> {
-        let (known, vouched) = (self.read(), self.vouched());
+        let (known, vouched) = (self.read(), locked(&self.vouched));
         let recorded = known.iter().map(|(id, known)| (id, &known.member.key));
         let is_unrecorded = |id: &u64| match known.get(id) {
             Some(known) => known.member.key.is_empty(),
@@ -34,7 +34,7 @@ impl Roster {
 
     /// Believes that these nodes have these keys.
     pub(crate) fn vouch(&self, keys: impl IntoIterator<Item = (u64, String)>) {
-        self.vouched().keys.extend(keys.into_iter().filter(|(_, key)| !key.is_empty()));
+        locked(&self.vouched).keys.extend(keys.into_iter().filter(|(_, key)| !key.is_empty()));
     }
 
     /// Whether an answer counts whose sender has proved `answer.key`; learns the members from one that does.
@@ -48,11 +48,7 @@ impl Roster {
             return false;
         }
         self.vouch(answer.members.iter().map(|member| (member.node_id, member.key.clone())));
-        self.vouched().removed.extend(&answer.removed_ids);
+        locked(&self.vouched).removed.extend(&answer.removed_ids);
         true
-    }
-
-    fn vouched(&self) -> MutexGuard<'_, Vouched> {
-        self.vouched.lock().expect("no code panics while it holds this lock")
     }
 }

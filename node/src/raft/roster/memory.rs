@@ -11,12 +11,9 @@ use holdfast_machine::plant::{self, Plant};
 use holdfast_proto::peer;
 
 use super::{Roster, Trust};
-use crate::raft::convert;
-use crate::raft::types::Raft;
+use crate::raft::{Raft, convert};
 use crate::store::HeardOf;
 use crate::store::boot_count::Had;
-
-pub(super) type Synced = Box<dyn Fn() -> Option<peer::Progress> + Send + Sync>;
 
 /// One start of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

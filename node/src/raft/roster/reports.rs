@@ -1,13 +1,14 @@
 //! The latest report that this node has of each other member.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use holdfast_proto::{peer, v1};
 
 use super::distances::Distances;
-use crate::runtime::{self, Instant};
+use crate::monitoring::words::millis;
+use crate::runtime::{self, Instant, locked};
 
 /// How long a report counts. One that is passed on by a third node, at the longest distance, is younger.
 const AGE_MAX: Duration = Duration::from_millis(3500);
@@ -26,10 +27,10 @@ impl Reports {
     /// Keeps the reports of an answer that are newer than those here. The whole round trip counts towards their
     /// age, so that passing a report on never makes it younger.
     pub(crate) fn take_in(&self, answer: peer::ReportResponse, round_trip: Duration) {
-        let mut kept = self.lock();
+        let mut kept = locked(&self.0);
         kept.retain(|_, kept| kept.age() < AGE_MAX);
         for mut report in answer.own.into_iter().chain(answer.others) {
-            let transit_ms = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
+            let transit_ms = millis(round_trip);
             report.age_ms = report.age_ms.saturating_add(transit_ms).saturating_add(1);
             let new = Kept { report, arrived: runtime::now() };
             if kept.get(&new.report.node_id).is_none_or(|old| old.age() >= new.age()) {
@@ -46,14 +47,10 @@ impl Reports {
             kept.age() < failing.map_or(AGE_MAX, |link| link.since.elapsed().min(AGE_MAX))
         };
         let aged = |(id, kept): (&u64, &Kept)| {
-            let age_ms = u64::try_from(kept.age().as_millis()).unwrap_or(u64::MAX);
+            let age_ms = millis(kept.age());
             (*id, v1::NodeReport { age_ms, ..kept.report.clone() })
         };
-        self.lock().iter().filter(is_recent).map(aged).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Kept>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        locked(&self.0).iter().filter(is_recent).map(aged).collect()
     }
 }
 

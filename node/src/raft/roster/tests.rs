@@ -1,5 +1,7 @@
 //! Who counts as whom (N1, N8).
 
+use super::greeting::Stranger;
+use super::memory::forgotten;
 use super::*;
 
 const CLUSTER: &str = "0197";
@@ -61,7 +63,7 @@ fn a_call_is_taken_by_whom_it_is_for_and_nobody_else() {
     assert_eq!(refused, Err(Unwelcome::NotMeant { own: 2, meant: 3 }));
     let other_directory = Caller { to: Some((2, 99)), ..caller(&one, None) };
     let refused = two.admit(&other_directory, Asks::Store, false);
-    assert_eq!(refused, Err(Unwelcome::OtherLife { own: 2 }));
+    assert_eq!(refused, Err(Unwelcome::OtherIncarnation { own: 2 }));
     // Releases before level 2 name no target, until the cluster has left them behind.
     assert_eq!(two.admit(&caller(&one, None), Asks::Store, false), Ok(()));
     two.be_strict();
@@ -218,7 +220,7 @@ fn a_leader_that_went_back_gets_no_line_to_a_follower_that_remembers() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut one = roster(&dir, 1, starts);
         one.began_at = OnceLock::from(began_at);
-        one.synced = OnceLock::from(Box::new(move || synced) as memory::Synced);
+        one.synced = OnceLock::from(Box::new(move || synced) as Synced);
         let dialled = one.recognise(2, "n2:7481", &two.answer(&one.greeting(Some(2))));
         assert_eq!(dialled.is_ok(), one.dir.forgot().is_none());
         dialled.is_ok()

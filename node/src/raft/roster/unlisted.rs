@@ -3,13 +3,11 @@
 //! Such a node stores nothing before it has asked the leader, so the log cannot tell it who joined later.
 //! It learns that from the members that it knows, or, if they are all gone, from the nodes that greet it.
 
-use std::collections::BTreeMap;
-use std::sync::MutexGuard;
-
 use holdfast_proto::peer;
 
 use super::Roster;
 use crate::raft::types::Member;
+use crate::runtime::locked;
 
 /// How many unlisted nodes are remembered. One that is alive is enough, because it names the others.
 pub(super) const UNLISTED_MAX: usize = 16;
@@ -24,23 +22,19 @@ impl Roster {
 
     /// Adds the nodes of this cluster that this node has met without knowing them.
     pub(crate) fn learn_unlisted(&self) {
-        let unlisted = std::mem::take(&mut *self.unlisted());
+        let unlisted = std::mem::take(&mut *locked(&self.unlisted));
         for (id, member) in &unlisted {
             self.add_member(*id, member);
         }
     }
 
     pub(super) fn note_unlisted(&self, id: u64, incarnation: u64, endpoint: &str) {
-        let mut unlisted = self.unlisted();
+        let mut unlisted = locked(&self.unlisted);
         unlisted.insert(id, member(incarnation, endpoint));
         if unlisted.len() > UNLISTED_MAX {
             // The lowest id is usually the oldest node.
             unlisted.pop_first();
         }
-    }
-
-    fn unlisted(&self) -> MutexGuard<'_, BTreeMap<u64, Member>> {
-        self.unlisted.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use holdfast_machine::{State, objects};
 
+use crate::runtime::locked;
 use crate::store::{Building, Pin, StateStore};
 
 /// What a row takes in sled beside its bytes.
@@ -90,8 +91,8 @@ impl Image {
     /// The state, and one in the making that has its bodies. Blocks for the disk.
     pub(crate) fn into_building(self, own: &StateStore) -> io::Result<(State, Building)> {
         if let Bodies::Arrived(building) = &self.bodies {
-            let mut building = building.lock().expect("no code panics while it holds this lock");
-            let building = building.take().ok_or_else(|| damaged("it is already installed"))?;
+            let building =
+                locked(building).take().ok_or_else(|| damaged("it is already installed"))?;
             return Ok((self.state, building));
         }
         let mut building = own.build()?;

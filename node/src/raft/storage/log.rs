@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use super::terms::Terms;
 use crate::raft::codec;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
-use crate::runtime;
+use crate::runtime::{self, locked};
 use crate::store::{LogStart, LogStore};
 
 /// How many bytes of entries one read returns at most, so that a message to a follower stays far
@@ -73,24 +73,24 @@ impl Log {
 
     /// The index of the last entry that was purged; 0 if none was.
     pub(crate) fn purged_index(&self) -> u64 {
-        self.cached().purged.map_or(0, |purged| purged.index)
+        locked(&self.cached).purged.map_or(0, |purged| purged.index)
     }
 
     /// The last entry that the log knows to be committed.
     pub(crate) fn committed(&self) -> Option<LogId> {
-        let cached = self.cached();
+        let cached = locked(&self.cached);
         cached.committed.max(cached.purged)
     }
 
     /// The purged entries before and after each change of term, as far as they are remembered.
     pub(crate) fn purged_terms(&self) -> Vec<LogId> {
-        let cached = self.cached();
+        let cached = locked(&self.cached);
         cached.purged.map_or(Vec::new(), |purged| cached.terms.up_to(purged.index).to_vec())
     }
 
     /// How far the log goes, and under which term's leader.
     pub(crate) fn progress(&self) -> peer::Progress {
-        let cached = self.cached();
+        let cached = locked(&self.cached);
         let term = cached.vote.map_or(0, |vote| vote.leader_id.term);
         peer::Progress { term, last: cached.last.map(crate::raft::convert::log_id_to_wire) }
     }
@@ -104,10 +104,6 @@ impl Log {
         } else {
             read()
         }
-    }
-
-    fn cached(&self) -> std::sync::MutexGuard<'_, Cached> {
-        self.cached.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -152,7 +148,7 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.cached().vote)
+        Ok(locked(&self.cached).vote)
     }
 }
 
@@ -178,7 +174,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Log;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let cached = self.cached();
+        let cached = locked(&self.cached);
         Ok(LogState { last_purged_log_id: cached.purged, last_log_id: cached.last })
     }
 
@@ -189,7 +185,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let bytes = codec::encode(vote).to_vec();
         durable(|done| self.store.save_vote(bytes, done)).await?;
-        self.cached().vote = Some(*vote);
+        locked(&self.cached).vote = Some(*vote);
         Ok(())
     }
 
@@ -197,12 +193,12 @@ impl RaftLogStorage<TypeConfig> for Log {
         if let Some(committed) = committed {
             self.store.save_committed(codec::encode(&committed).to_vec());
         }
-        self.cached().committed = committed;
+        locked(&self.cached).committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.cached().committed)
+        Ok(locked(&self.cached).committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -214,7 +210,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             .into_iter()
             .map(|entry| {
                 let record = codec::encode_record(&entry);
-                let mut cached = self.cached();
+                let mut cached = locked(&self.cached);
                 if let Some(previous) = cached.last.replace(entry.log_id) {
                     cached.terms.append(previous, entry.log_id);
                 }
@@ -228,7 +224,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index + 1);
         {
-            let mut cached = self.cached();
+            let mut cached = locked(&self.cached);
             // Truncating behind the end leaves the end where it is.
             if cached.last.is_some_and(|present| present.index >= from) {
                 if cached.committed.is_some_and(|committed| committed.index >= from) {
@@ -243,7 +239,7 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let mark = {
-            let mut cached = self.cached();
+            let mut cached = locked(&self.cached);
             // A snapshot's entry may count as committed before the log has been purged up to it.
             let is_here = |id: &LogId| cached.last.is_some_and(|last| id.index <= last.index);
             let committed = cached.committed.filter(is_here).max(cached.purged);

@@ -14,7 +14,7 @@
 //!   O(1), made on demand, and never kept between transfers.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use futures::{Stream, StreamExt as _};
 use holdfast_machine::{Change, Fault, LogPosition, Payload, State};
@@ -30,8 +30,8 @@ use crate::raft::replication::notices::Interest;
 use crate::raft::types::{
     Entry, LogId, Membership, Replies, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
-use crate::runtime::{self, watch};
-use crate::store::{Pin, Pins, Row, RowChange, StateStore};
+use crate::runtime::{self, locked, watch};
+use crate::store::{Building, Pin, Pins, Row, RowChange, StateStore};
 
 /// How many ready entries are applied before their answers leave. Bounds the time for which the
 /// first of them waits for the last.
@@ -89,7 +89,7 @@ impl Applied {
 
     /// The remembered digests, oldest first, each with the index it is of.
     pub(crate) fn digests(&self) -> Vec<(u64, [u8; 32])> {
-        self.digests.lock().expect("no code panics while it holds this lock").clone()
+        locked(&self.digests).clone()
     }
 
     /// The recent changes and their watchers. Apply waits while this is held.
@@ -114,11 +114,7 @@ impl Applied {
 
     /// Whether the leader should tell this node of each commit at once, for its watches.
     pub(crate) fn wants_notices(&self) -> bool {
-        self.watches() > 0 && self.interest().wants_notices(runtime::now())
-    }
-
-    fn interest(&self) -> MutexGuard<'_, Interest> {
-        self.interest.lock().expect("no code panics while it holds this lock")
+        self.watches() > 0 && locked(&self.interest).wants_notices(runtime::now())
     }
 
     /// Ends everybody's watching.
@@ -128,7 +124,7 @@ impl Applied {
 
     fn publish(&self, state: State, changes: Vec<Change>) {
         let marked = self.history_mut().append(changes, state.header().revision);
-        self.interest().note_applied(runtime::now(), !marked.is_empty());
+        locked(&self.interest).note_applied(runtime::now(), !marked.is_empty());
         self.publish_behind_history(state, marked);
     }
 
@@ -155,7 +151,7 @@ impl Applied {
         if !index.is_multiple_of(DIGEST_EVERY) {
             return;
         }
-        let mut digests = self.digests.lock().expect("no code panics while it holds this lock");
+        let mut digests = locked(&self.digests);
         if digests.len() == DIGESTS_MAX {
             digests.remove(0);
         }
@@ -168,6 +164,21 @@ pub(crate) fn applied_index(state: &State) -> u64 {
     state.header().applied.map_or(0, |position| position.index)
 }
 
+/// The state that the rows of a store describe; a new store has no rows.
+pub(crate) fn load_state(rows: Vec<Row>) -> Result<State, Fault> {
+    if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) }
+}
+
+/// Replaces the stored state by `state`, whose bodies are in `building`. Blocks for the disk.
+pub(crate) fn install_state(
+    store: &StateStore,
+    building: Building,
+    state: &State,
+) -> io::Result<()> {
+    let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
+    store.install(building, rows, state.header_row(), applied_index(state))
+}
+
 /// What openraft drives.
 pub(crate) struct StateMachine {
     applied: Arc<Applied>,
@@ -177,7 +188,7 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     /// Builds the state from the store's rows and verifies it.
     pub(crate) fn new(store: StateStore, rows: Vec<Row>) -> Result<StateMachine, Fault> {
-        let state = if rows.is_empty() { State::new() } else { State::from_rows(rows)? };
+        let state = load_state(rows)?;
         let (index, _) = watch::channel(applied_index(&state));
         let applied = Applied {
             history: RwLock::new(History::new(state.header().revision)),
@@ -287,10 +298,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let store = self.store.clone();
         let state = runtime::background(move || {
             let (state, building) = image.into_building(&store)?;
-            let header = state.header_row();
-            let applied = applied_index(&state);
-            let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
-            store.install(building, rows, header, applied)?;
+            install_state(&store, building, &state)?;
             Ok(state)
         })
         .await?;

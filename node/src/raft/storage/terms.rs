@@ -17,11 +17,11 @@ const PURGED_MAX: usize = 64;
 
 /// The last entry of each term and the first of the next one, in the order of the log.
 #[derive(Default)]
-pub(crate) struct Terms(Vec<LogId>);
+pub(super) struct Terms(Vec<LogId>);
 
 impl Terms {
     /// Reads the mark of [`Terms::purge`]: the last purged entry, and what was known up to it.
-    pub(crate) fn from_mark(mark: &[u8]) -> io::Result<(LogId, Terms)> {
+    pub(super) fn from_mark(mark: &[u8]) -> io::Result<(LogId, Terms)> {
         // Older releases, and a restore, write the first part alone.
         if let Ok(purged) = codec::decode("purged log id", mark) {
             return Ok((purged, Terms::default()));
@@ -30,7 +30,7 @@ impl Terms {
     }
 
     /// Finds the changes between two entries by bisection. `id_at` reads the log.
-    pub(crate) fn search(
+    pub(super) fn search(
         &mut self,
         from: LogId,
         to: LogId,
@@ -46,7 +46,7 @@ impl Terms {
     }
 
     /// Notes that `next` follows `previous`.
-    pub(crate) fn append(&mut self, previous: LogId, next: LogId) {
+    pub(super) fn append(&mut self, previous: LogId, next: LogId) {
         if previous.leader_id != next.leader_id {
             if self.0.last() != Some(&previous) {
                 self.0.push(previous);
@@ -56,19 +56,19 @@ impl Terms {
     }
 
     /// Forgets the entries from this index on.
-    pub(crate) fn truncate(&mut self, from: u64) {
+    pub(super) fn truncate(&mut self, from: u64) {
         self.0.retain(|id| id.index < from);
     }
 
     /// Returns the mark to store with a purge. A snapshot also purges entries that were never committed.
-    pub(crate) fn purge(&mut self, upto: LogId, committed: Option<LogId>) -> Vec<u8> {
+    pub(super) fn purge(&mut self, upto: LogId, committed: Option<LogId>) -> Vec<u8> {
         self.0.retain(|id| id.index > upto.index || Some(id.index) <= committed.map(|at| at.index));
         self.0.drain(..self.up_to(upto.index).len().saturating_sub(PURGED_MAX));
         codec::encode(&(upto, self.up_to(upto.index))).to_vec()
     }
 
     /// The ids up to this index.
-    pub(crate) fn up_to(&self, index: u64) -> &[LogId] {
+    pub(super) fn up_to(&self, index: u64) -> &[LogId] {
         &self.0[..self.0.partition_point(|id| id.index <= index)]
     }
 }

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex};
 use holdfast_machine::grouped;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::runtime::locked;
 use crate::store::StateStore;
 pub(crate) use demand::Demand;
 use reserve::Reserve;
@@ -122,7 +123,7 @@ struct Disks {
 #[derive(Debug, Default)]
 struct Sums {
     /// Growth that was admitted and is not known to be applied.
-    on_its_way: AtomicU64,
+    in_flight: AtomicU64,
     /// The cost to the disk of all requests that were applied or given up.
     finished: AtomicU64,
 }
@@ -137,7 +138,7 @@ pub(crate) struct Admitted {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        self.sums.on_its_way.fetch_sub(self.growth, Ordering::AcqRel);
+        self.sums.in_flight.fetch_sub(self.growth, Ordering::AcqRel);
         self.sums.finished.fetch_add(self.cost, Ordering::AcqRel);
     }
 }
@@ -165,7 +166,7 @@ impl Quota {
         state_bytes: impl FnOnce() -> u64,
     ) -> Result<Admitted, NoRoom> {
         let mut admitted = self.admit_growth(demand.growth, state_bytes)?;
-        let reserve = &mut self.lock().reserve;
+        let reserve = &mut locked(&self.disks).reserve;
         admitted.cost = reserve.admit(demand).inspect_err(|_| {
             self.refused_disk.fetch_add(1, Ordering::Relaxed);
         })?;
@@ -183,14 +184,14 @@ impl Quota {
         if growth == 0 {
             return Ok(self.growth(0));
         }
-        if let Some(no_room) = self.lock().admit(growth, &self.look_soon) {
+        if let Some(no_room) = locked(&self.disks).admit(growth, &self.look_soon) {
             self.refused_disk.fetch_add(1, Ordering::Relaxed);
             return Err(no_room);
         }
         // In this order: what is applied between the two looks is counted twice, not never. One
         // task admits, so nothing is added meanwhile.
-        let on_its_way = self.sums.on_its_way.load(Ordering::Acquire);
-        let actual = state_bytes().saturating_add(on_its_way);
+        let in_flight = self.sums.in_flight.load(Ordering::Acquire);
+        let actual = state_bytes().saturating_add(in_flight);
         let allowed = self.quota_bytes;
         if actual.saturating_add(growth) > allowed {
             self.refused_quota.fetch_add(1, Ordering::Relaxed);
@@ -200,14 +201,14 @@ impl Quota {
     }
 
     fn growth(&self, growth: u64) -> Admitted {
-        self.sums.on_its_way.fetch_add(growth, Ordering::AcqRel);
+        self.sums.in_flight.fetch_add(growth, Ordering::AcqRel);
         Admitted { growth, cost: 0, sums: Arc::clone(&self.sums) }
     }
 
     /// Notes how much of this node's disk is free.
     pub(crate) fn note_free(&self, node: u64, free_bytes: u64, free_inodes: u64) -> Space {
         let (floor_bytes, floor_inodes) = (self.floor_bytes, self.floor_inodes);
-        let mut disks = self.lock();
+        let mut disks = locked(&self.disks);
         let was_low = disks.own.is_some_and(|own| own.is_low);
         let is_low =
             is_low(was_low, free_bytes, floor_bytes) || is_low(was_low, free_inodes, floor_inodes);
@@ -235,7 +236,7 @@ impl Quota {
     /// Decides what is admitted by the disks of the voters that answered, the own among them, and the number
     /// of all voters; `None` if this node does not lead. `finished` was read before the disks were measured.
     pub(crate) fn note_voters(&self, voters: Option<(&[Space], usize)>, finished: u64) {
-        let mut disks = self.lock();
+        let mut disks = locked(&self.disks);
         let Some(own) = disks.own else { return };
         disks.no_room = voters.and_then(|(spaces, voters)| judge(own.node, spaces, voters));
         let (spaces, voters) = voters.unwrap_or_default();
@@ -246,7 +247,7 @@ impl Quota {
 
     /// This node's disk as it was last looked at.
     pub(crate) fn space(&self) -> Option<Space> {
-        self.lock().own
+        locked(&self.disks).own
     }
 
     pub(crate) fn quota_bytes(&self) -> u64 {
@@ -257,10 +258,6 @@ impl Quota {
     pub(crate) fn refused(&self) -> (u64, u64) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (count(&self.refused_quota), count(&self.refused_disk))
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Disks> {
-        self.disks.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -21,7 +21,6 @@ use openraft_rt_sim::SimRuntime;
 use tokio::sync::oneshot;
 
 use super::Clock;
-use crate::sim::World;
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<Host>>> = const { RefCell::new(None) };
@@ -29,9 +28,8 @@ thread_local! {
 
 /// A running process.
 pub(crate) struct Host {
-    node: u64,
     clock: Clock,
-    world: Weak<World>,
+    on_panic: Box<dyn Fn(&str) + Send + Sync>,
     tasks: Mutex<Tasks>,
 }
 
@@ -43,10 +41,9 @@ struct Tasks {
 }
 
 impl Host {
-    /// A process for this node whose clock begins now and counts so many microseconds a second.
-    pub(crate) fn start(node: u64, clock_rate: u64, world: &Arc<World>) -> Arc<Host> {
-        let (clock, world) = (Clock::start(clock_rate), Arc::downgrade(world));
-        Arc::new(Host { node, clock, world, tasks: Mutex::default() })
+    /// Starts a process whose clock begins now and counts `clock_rate` microseconds a second.
+    pub(crate) fn start(clock_rate: u64, on_panic: Box<dyn Fn(&str) + Send + Sync>) -> Arc<Host> {
+        Arc::new(Host { clock: Clock::start(clock_rate), on_panic, tasks: Mutex::default() })
     }
 
     /// The host of the task that is being polled.
@@ -55,16 +52,8 @@ impl Host {
         CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
     }
 
-    pub(crate) fn node(&self) -> u64 {
-        self.node
-    }
-
     pub(crate) fn clock(&self) -> Clock {
         self.clock
-    }
-
-    pub(crate) fn world(&self) -> Arc<World> {
-        self.world.upgrade().expect("a world outlives its hosts")
     }
 
     /// Starts a task in this host, from wherever.
@@ -187,7 +176,7 @@ where
         let result = AssertUnwindSafe(future).catch_unwind().await.map_err(|payload| {
             let text = panic_text(payload.as_ref());
             if let Some(host) = panics {
-                host.world().note_panic(host.node, &text);
+                (host.on_panic)(&text);
             }
             JoinError::Panicked(text)
         });

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
 
-use super::{private, record};
-use crate::store::DataDir;
+use super::private;
+use crate::store::sync;
 
 const NAME: &str = "ballast";
 const FILES: u64 = 16;
@@ -21,25 +21,18 @@ const FILE_BYTES: u64 = 4 << 20;
 /// the proof of syncs, and the first deletes.
 const START_FILES: u64 = 8;
 
-impl DataDir {
-    /// Allocates what the ballast lacks, as long as twice the needs of a start stay free. Returns whether it is
-    /// complete. Blocks for the disk.
-    ///
-    /// # Errors
-    /// `Unsupported` if the file system cannot allocate space without writing it.
-    pub fn keep_ballast(&self) -> io::Result<bool> {
-        let spare = free_files(self.path())?.saturating_sub(2 * START_FILES);
-        allocate(self.path(), spare)
-    }
+/// See [`DataDir::keep_ballast`](crate::store::DataDir::keep_ballast).
+pub(super) fn keep(dir: &Path) -> io::Result<bool> {
+    allocate(dir, free_files(dir)?.saturating_sub(2 * START_FILES))
 }
 
 /// Frees what a start needs and the disk lacks. The caller holds the directory's lock.
-pub(crate) fn make_room(dir: &Path) -> io::Result<()> {
+pub(super) fn make_room(dir: &Path) -> io::Result<()> {
     let freed = release(dir, START_FILES.saturating_sub(free_files(dir)?))?;
     if freed > 0 {
         tracing::warn!("the disk is full: freed {} MiB of ballast", (freed * FILE_BYTES) >> 20);
         // ext4 reuses blocks only after their release is durable.
-        record::sync_dir(&dir.join(NAME))?;
+        sync::dir(&dir.join(NAME))?;
     }
     Ok(())
 }

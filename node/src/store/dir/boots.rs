@@ -21,11 +21,11 @@ use crate::store::locked;
 
 /// The newest format of both files, dated 2026-12.
 const FORMAT: u32 = 1;
-pub(crate) const LIFE: &str = "LIFE";
+pub(super) const LIFE: &str = "LIFE";
 const HEARD: &str = "HEARD";
 
 /// Both files, as they are on disk.
-pub(crate) struct Lives {
+pub(super) struct Boots {
     // Held while a file is written; the others for moments only.
     writing: Mutex<()>,
     own: Mutex<Own>,
@@ -35,7 +35,7 @@ pub(crate) struct Lives {
 
 #[derive(Clone)]
 struct Own {
-    life: BootRecord,
+    boot: BootRecord,
     /// The place of LIFE; `None` as long as there is no such file.
     file: Option<Place>,
     /// Whether HEARD has existed.
@@ -49,23 +49,23 @@ impl DataDir {
     /// # Errors
     /// If it cannot be written down.
     pub fn begin_life(&self) -> Result<u64, DirError> {
-        if locked(&self.lives().heard).is_none() {
+        if locked(&self.boots().heard).is_none() {
             self.forget_others()?;
         }
-        self.lives().change(self.path(), BootRecord::begin)
+        self.boots().change(self.path(), BootRecord::begin)
     }
 
     /// Whether HEARD was deleted. [`DataDir::begin_life`] makes a new one.
     pub fn has_lost_heard(&self) -> bool {
-        let had_heard = locked(&self.lives().own).had_heard;
-        had_heard && locked(&self.lives().heard).is_none()
+        let had_heard = locked(&self.boots().own).had_heard;
+        had_heard && locked(&self.boots().heard).is_none()
     }
 
     /// Notes that this counts as a copy until [`DataDir::check_place`] accepts it.
     pub(crate) fn set_copy(&self) -> Result<(), DirError> {
-        self.lives().change(self.path(), |life| {
-            if !std::mem::replace(&mut life.is_copy, true) {
-                life.ticket = new_ticket();
+        self.boots().change(self.path(), |boot| {
+            if !std::mem::replace(&mut boot.is_copy, true) {
+                boot.ticket = new_ticket();
             }
         })
     }
@@ -74,31 +74,31 @@ impl DataDir {
     pub(crate) fn ticket(&self) -> Result<u64, DirError> {
         let place = Place::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
         // In a snapshot of btrfs, LIFE seems to be in its place.
-        Ok(locked(&self.lives().own).life.ticket ^ (place.volume << 1))
+        Ok(locked(&self.boots().own).boot.ticket ^ (place.volume << 1))
     }
 
     /// The last fork that this node has decided to take part in.
     pub(crate) fn fork(&self) -> Option<Fork> {
-        locked(&self.lives().own).life.fork.clone()
+        locked(&self.boots().own).boot.fork.clone()
     }
 
     pub(crate) fn set_fork(&self, fork: Option<Fork>) -> Result<(), DirError> {
-        self.lives().change(self.path(), |life| life.fork = fork)
+        self.boots().change(self.path(), |boot| boot.fork = fork)
     }
 
     /// The term that its state must have reached before this node stands for election.
     pub(crate) fn first_term(&self) -> u64 {
-        locked(&self.lives().own).life.first_term
+        locked(&self.boots().own).boot.first_term
     }
 
     pub(crate) fn set_first_term(&self, term: u64) -> Result<(), DirError> {
-        self.lives().change(self.path(), |life| life.first_term = term)
+        self.boots().change(self.path(), |boot| boot.first_term = term)
     }
 
     /// Empties HEARD.
     pub(crate) fn forget_others(&self) -> Result<(), DirError> {
-        let _one_at_a_time = locked(&self.lives().writing);
-        let written = self.lives().write_heard(self.path(), Heard::default());
+        let _one_at_a_time = locked(&self.boots().writing);
+        let written = self.boots().write_heard(self.path(), Heard::default());
         written.map_err(unwritable(self.path(), "write HEARD"))
     }
 
@@ -108,17 +108,17 @@ impl DataDir {
     /// # Errors
     /// If it cannot be written down.
     pub fn set_forgot(&self, why: &str) -> Result<(), DirError> {
-        self.lives().change(self.path(), |life| life.forget(why))
+        self.boots().change(self.path(), |boot| boot.forget(why))
     }
 
     /// Why this directory's node may never vote or acknowledge again; `None` if it may.
     pub fn forgot(&self) -> Option<String> {
-        locked(&self.lives().own).life.forgot.clone()
+        locked(&self.boots().own).boot.forgot.clone()
     }
 
     /// The latest that was heard of a node; `None` if nothing was.
     pub fn heard(&self, node: u64) -> Option<HeardOf> {
-        locked(&self.lives().heard).as_ref()?.of(node)
+        locked(&self.boots().heard).as_ref()?.of(node)
     }
 
     /// Remembers what was heard of a node, unless it is known, or an earlier start than the one
@@ -132,32 +132,32 @@ impl DataDir {
 
     /// As [`DataDir::hear`] for several nodes, and for news that nothing relies on: a failure is no fault.
     pub(crate) fn hear_all(&self, heard: &[(u64, HeardOf)]) -> io::Result<()> {
-        self.lives().hear(self.path(), heard)
+        self.boots().hear(self.path(), heard)
     }
 }
 
-impl Lives {
-    pub(crate) fn read(dir: &Path) -> Result<Lives, DirError> {
+impl Boots {
+    pub(super) fn read(dir: &Path) -> Result<Boots, DirError> {
         let file = dir.join(LIFE);
         let own = match Record::read_up_to(&file, "life", FORMAT)? {
             Some(record) => Own::parse(&record).map_err(bad(&file))?,
-            None => Own { life: BootRecord::default(), file: None, had_heard: false },
+            None => Own { boot: BootRecord::default(), file: None, had_heard: false },
         };
         let file = dir.join(HEARD);
         let heard = Record::read_up_to(&file, "heard", FORMAT)?;
         let heard = heard.as_ref().map(parse_heard).transpose().map_err(bad(&file))?;
-        Ok(Lives { writing: Mutex::new(()), own: Mutex::new(own), heard: Mutex::new(heard) })
+        Ok(Boots { writing: Mutex::new(()), own: Mutex::new(own), heard: Mutex::new(heard) })
     }
 
     /// Whether LIFE was copied here, and nobody has accepted that yet.
-    pub(crate) fn is_copy(&self, dir: &Path) -> io::Result<bool> {
+    pub(super) fn is_copy(&self, dir: &Path) -> io::Result<bool> {
         let own = locked(&self.own).clone();
-        Ok(own.life.is_copy || !is_in_place(own.file, &dir.join(LIFE))?)
+        Ok(own.boot.is_copy || !is_in_place(own.file, &dir.join(LIFE))?)
     }
 
     /// Accepts a LIFE that was copied here.
-    pub(crate) fn accept(&self, dir: &Path) -> Result<(), DirError> {
-        self.change(dir, |life| life.is_copy = false)
+    pub(super) fn accept(&self, dir: &Path) -> Result<(), DirError> {
+        self.change(dir, |boot| boot.is_copy = false)
     }
 
     fn change<T>(
@@ -166,19 +166,19 @@ impl Lives {
         change: impl FnOnce(&mut BootRecord) -> T,
     ) -> Result<T, DirError> {
         let _one_at_a_time = locked(&self.writing);
-        let Own { mut life, file, had_heard } = locked(&self.own).clone();
+        let Own { mut boot, file, had_heard } = locked(&self.own).clone();
         let is_here =
             is_in_place(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
         // The new file will be in its place, which must not hide that the old one was not.
-        life.is_copy |= !is_here;
-        if !is_here || life.ticket == 0 {
-            life.ticket = new_ticket();
+        boot.is_copy |= !is_here;
+        if !is_here || boot.ticket == 0 {
+            boot.ticket = new_ticket();
         }
-        let answer = change(&mut life);
+        let answer = change(&mut boot);
         let had_heard = had_heard || locked(&self.heard).is_some();
-        let file = record(&life, had_heard).write_with_place(&dir.join(LIFE), "life");
+        let file = record(&boot, had_heard).write_with_place(&dir.join(LIFE), "life");
         let file = Some(file.map_err(unwritable(dir, "write LIFE"))?);
-        *locked(&self.own) = Own { life, file, had_heard };
+        *locked(&self.own) = Own { boot, file, had_heard };
         Ok(answer)
     }
 
@@ -207,7 +207,7 @@ impl Lives {
 impl Own {
     fn parse(record: &Record) -> Result<Own, RecordError> {
         let fork = record.text("fork").ok().map(Fork::parse);
-        let life = BootRecord {
+        let boot = BootRecord {
             starts: record.number("starts")?,
             is_copy: record.is_set("copy")?,
             forgot: record.text("forgot").ok().map(str::to_owned),
@@ -215,7 +215,7 @@ impl Own {
             fork: fork.map(|fork| fork.ok_or(RecordError::Field("fork"))).transpose()?,
             first_term: record.number_or_0("first_term")?,
         };
-        Ok(Own { life, file: record.place()?, had_heard: record.is_set("heard")? })
+        Ok(Own { boot, file: record.place()?, had_heard: record.is_set("heard")? })
     }
 }
 
@@ -223,17 +223,17 @@ fn new_ticket() -> u64 {
     rand::random::<u64>() | 1
 }
 
-fn record(life: &BootRecord, had_heard: bool) -> Record {
+fn record(boot: &BootRecord, had_heard: bool) -> Record {
     let word = |is_set| if is_set { "yes" } else { "no" }.to_owned();
     let mut fields = vec![
-        ("starts", life.starts.to_string()),
-        ("copy", word(life.is_copy)),
+        ("starts", boot.starts.to_string()),
+        ("copy", word(boot.is_copy)),
         ("heard", word(had_heard)),
-        ("ticket", life.ticket.to_string()),
-        ("first_term", life.first_term.to_string()),
+        ("ticket", boot.ticket.to_string()),
+        ("first_term", boot.first_term.to_string()),
     ];
-    fields.extend(life.forgot.clone().map(|why| ("forgot", why)));
-    fields.extend(life.fork.as_ref().map(|fork| ("fork", fork.to_string())));
+    fields.extend(boot.forgot.clone().map(|why| ("forgot", why)));
+    fields.extend(boot.fork.as_ref().map(|fork| ("fork", fork.to_string())));
     Record::new(FORMAT, &fields)
 }
 

@@ -17,24 +17,15 @@ use std::sync::{Arc, Mutex};
 
 use rustix::fs::FlockOperation;
 
-use super::boots::{self, Lives};
-use super::error::{DirError, bad, unwritable};
+use super::boots::{self, Boots};
+use super::error::{DirError, unwritable};
 use super::identity::{self, Identity, Written};
+use super::layout::{self, CURRENT, LOG, Layout, OLD_LOG, STATE_PREFIX, is_database, names};
 use super::place::{self, Place};
-use super::record::{self, Record, RecordError};
+use super::{ballast, private, trust};
 use crate::store::{Fault, OnFault, locked, sync};
 
-/// The newest format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
-const FORMAT: u32 = 3;
-/// The format of CURRENT while nothing is stored, so that any release can use the directory.
-const FIRST_FORMAT: u32 = 1;
-const CURRENT: &str = "CURRENT";
 const LOCK: &str = "LOCK";
-const LOG: &str = "raft-log";
-const OLD_LOG: &str = "log";
-const STATE_PREFIX: &str = "state-";
-/// Small files that were being written.
-const UNFINISHED: [&str; 5] = ["IDENTITY.new", "TRUST.new", "CURRENT.new", "LIFE.new", "HEARD.new"];
 
 /// A locked data directory; clones share the lock, which ends with the last of them.
 #[derive(Clone)]
@@ -46,51 +37,8 @@ struct Inner {
     _lock: File,
     fault: Fault,
     written: Mutex<Option<Written>>,
-    lives: Lives,
+    boots: Boots,
     layout: Mutex<Layout>,
-}
-
-/// What CURRENT says.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Layout {
-    /// Which log was made; it must be there.
-    pub(crate) log: LogFormat,
-    /// The generation of the state in use; zero if none was made yet.
-    pub(crate) generation: u64,
-    /// Whether an older release wrote the stores (see `legacy`).
-    pub(crate) is_legacy: bool,
-}
-
-/// What the log is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LogFormat {
-    /// None was made yet.
-    None,
-    /// A sled database, as the first release makes it.
-    Sled,
-    /// Files of ours.
-    Files,
-}
-
-impl LogFormat {
-    const NAMES: [(Self, &str); 3] =
-        [(Self::None, "no"), (Self::Sled, "yes"), (Self::Files, "files")];
-
-    /// As CURRENT spells it.
-    fn name(self) -> &'static str {
-        Self::NAMES.iter().find(|(format, _)| *format == self).expect("all are listed").1
-    }
-
-    fn parse(name: &str) -> Option<Self> {
-        Self::NAMES.iter().find(|(_, known)| *known == name).map(|(format, _)| *format)
-    }
-}
-
-impl Layout {
-    /// Whether no node has kept anything here.
-    fn is_empty(self) -> bool {
-        self.log == LogFormat::None && self.generation == 0
-    }
 }
 
 impl DataDir {
@@ -103,20 +51,21 @@ impl DataDir {
         let path = path.canonicalize().map_err(unwritable(path, "find the directory"))?;
         let lock = lock(&path)?;
         let written = Written::read(&path)?;
-        let layout = match read_layout(&path.join(CURRENT))? {
+        let layout = match layout::read(&path.join(CURRENT))? {
             Some(layout) => layout,
-            None => first_layout(&path, written.is_some())?,
+            None => layout::create(&path, written.is_some())?,
         };
-        let lives = Lives::read(&path)?;
+        let boots = Boots::read(&path)?;
         if written.is_some() || !layout.is_empty() {
-            remove_leftovers(&path, layout).map_err(unwritable(&path, "remove leftovers"))?;
+            layout::remove_leftovers(&path, layout)
+                .map_err(unwritable(&path, "remove leftovers"))?;
         }
         Ok(Self(Arc::new(Inner {
             path,
             _lock: lock,
             fault: Fault::new(on_fault),
             written: Mutex::new(written),
-            lives,
+            boots,
             layout: Mutex::new(layout),
         })))
     }
@@ -169,8 +118,8 @@ impl DataDir {
         for name in names(&self.0.path)?.into_iter().filter(|name| is_database(name)) {
             fs::remove_dir_all(self.0.path.join(name))?;
         }
-        if self.0.path.join(super::trust::NAME).exists() {
-            fs::remove_file(self.0.path.join(super::trust::NAME))?;
+        if self.0.path.join(trust::NAME).exists() {
+            fs::remove_file(self.0.path.join(trust::NAME))?;
         }
         fs::remove_file(self.0.path.join(CURRENT))
     }
@@ -214,7 +163,7 @@ impl DataDir {
             Some(error) if !moved => Err(error),
             Some(_) => {
                 // After a crash between the two it is still a copy.
-                self.0.lives.accept(&self.0.path)?;
+                self.0.boots.accept(&self.0.path)?;
                 self.write(written.identity, written.founds)
             }
             // The device has another number, or commit ea948bb wrote the file.
@@ -234,6 +183,29 @@ impl DataDir {
     pub fn free_bytes(&self) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(&self.0.path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    /// Allocates what the ballast lacks, as long as twice the needs of a start stay free. Returns whether it is
+    /// complete. Blocks for the disk.
+    ///
+    /// # Errors
+    /// `Unsupported` if the file system cannot allocate space without writing it.
+    pub fn keep_ballast(&self) -> io::Result<bool> {
+        ballast::keep(self.path())
+    }
+
+    /// Takes all permissions from other users, which older releases and copying tools leave them.
+    pub(crate) fn make_private(&self) {
+        // Without an identity, files of these names may be somebody else's.
+        if self.identity().is_some()
+            && let Err(error) = private::tighten_node(self.path())
+        {
+            tracing::warn!(
+                "other users may be able to read this node's data: {error}; give all files in {} to \
+                 the node's user",
+                self.path().display()
+            );
+        }
     }
 
     /// The directory of the state in use, for messages.
@@ -263,18 +235,18 @@ impl DataDir {
         let mut layout = locked(&self.0.layout);
         let mut next = *layout;
         change(&mut next);
-        write_layout(&self.0.path, next)?;
+        layout::write(&self.0.path, next)?;
         *layout = next;
         Ok(())
     }
 
     /// Removes the databases that CURRENT does not name. No store may be building one.
     pub(crate) fn remove_leftovers(&self) -> io::Result<()> {
-        remove_leftovers(&self.0.path, self.layout())
+        layout::remove_leftovers(&self.0.path, self.layout())
     }
 
-    pub(crate) fn lives(&self) -> &Lives {
-        &self.0.lives
+    pub(super) fn boots(&self) -> &Boots {
+        &self.0.boots
     }
 
     fn place(&self) -> Result<Place, DirError> {
@@ -303,7 +275,7 @@ impl DataDir {
         if !place::is_in_place(written.file, &path.join(identity::NAME))? {
             return Ok(Some(identity::NAME));
         }
-        Ok(self.0.lives.is_copy(path)?.then_some(boots::LIFE))
+        Ok(self.0.boots.is_copy(path)?.then_some(boots::LIFE))
     }
 
     /// Refuses a directory without IDENTITY in which a node has lived.
@@ -343,7 +315,7 @@ fn create(path: &Path) -> Result<(), DirError> {
             }
             Ok(()) | Err(_) => {}
         }
-        record::sync_parent(path).map_err(unwritable(path, "sync the directory above"))?;
+        sync::parent(path).map_err(unwritable(path, "sync the directory above"))?;
     }
     Ok(())
 }
@@ -364,7 +336,7 @@ fn lock(path: &Path) -> Result<File, DirError> {
         }
         Err(error) => return Err(unwritable(path, "lock LOCK")(error.into())),
     }
-    super::ballast::make_room(path).map_err(unwritable(path, "free the ballast"))?;
+    ballast::make_room(path).map_err(unwritable(path, "free the ballast"))?;
     let written = file
         .set_len(0)
         .and_then(|()| file.rewind())
@@ -372,76 +344,4 @@ fn lock(path: &Path) -> Result<File, DirError> {
         .and_then(|()| sync::all(&file));
     written.map_err(unwritable(path, "write LOCK"))?;
     Ok(file)
-}
-
-fn read_layout(file: &Path) -> Result<Option<Layout>, DirError> {
-    let Some(record) = Record::read_up_to(file, "current", FORMAT)? else { return Ok(None) };
-    let parse = || -> Result<Layout, RecordError> {
-        let log = LogFormat::parse(record.text("log")?).ok_or(RecordError::Field("log"))?;
-        let layout = Layout { log, generation: record.number("state")?, is_legacy: false };
-        Ok(Layout { is_legacy: record.version < FORMAT && !layout.is_empty(), ..layout })
-    };
-    parse().map(Some).map_err(bad(file))
-}
-
-fn write_layout(path: &Path, layout: Layout) -> io::Result<()> {
-    let format = if layout.is_empty() || layout.is_legacy { FIRST_FORMAT } else { FORMAT };
-    let fields = [("log", layout.log.name().to_owned()), ("state", layout.generation.to_string())];
-    Record::new(format, &fields).write(&path.join(CURRENT), "current")
-}
-
-/// Turns an empty directory into a data directory.
-fn first_layout(path: &Path, has_identity: bool) -> Result<Layout, DirError> {
-    if has_identity {
-        let file = path.join(CURRENT);
-        return Err(DirError::BadIdentity { file, cause: "it is missing".to_owned() });
-    }
-    for name in names(path).map_err(unwritable(path, "list the directory"))? {
-        if is_database(&name) {
-            // sled has a file of this name in each database.
-            let is_database = |path: &Path| path.join("conf").is_file();
-            let found = path.join(&name);
-            let is_ours = name == LOG || is_database(&found) || is_database(&found.join("bodies"));
-            let path = path.to_owned();
-            return Err(match is_ours {
-                true => DirError::NoIdentity { path, name },
-                false => DirError::Foreign { path, name },
-            });
-        }
-    }
-    let layout = Layout { log: LogFormat::None, generation: 0, is_legacy: false };
-    write_layout(path, layout).map_err(unwritable(path, "write CURRENT"))?;
-    Ok(layout)
-}
-
-/// Removes what a crash left behind: databases that CURRENT does not name, files not yet renamed.
-fn remove_leftovers(path: &Path, layout: Layout) -> io::Result<()> {
-    for name in names(path)? {
-        let is_log = (name == LOG && layout.log != LogFormat::Files)
-            || (name == OLD_LOG && layout.log != LogFormat::Sled);
-        let is_state = generation(&name).is_some_and(|found| found != layout.generation);
-        if is_log || is_state || name == "raft-log.new" || name.starts_with(".sync-proof-") {
-            tracing::info!(name, "removing data that is no longer in use");
-            fs::remove_dir_all(path.join(name))?;
-        } else if UNFINISHED.contains(&name.as_str()) {
-            fs::remove_file(path.join(name))?;
-        }
-    }
-    record::sync_dir(path)
-}
-
-fn names(path: &Path) -> io::Result<Vec<String>> {
-    let entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
-    Ok(entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
-}
-
-/// Whether a node calls its log or a state so.
-pub(crate) fn is_database(name: &str) -> bool {
-    name == LOG || name == OLD_LOG || generation(name).is_some()
-}
-
-/// The number in `state-<number>`, if `name` is exactly that.
-fn generation(name: &str) -> Option<u64> {
-    let generation = name.strip_prefix(STATE_PREFIX)?.parse().ok()?;
-    (name == format!("{STATE_PREFIX}{generation}")).then_some(generation)
 }

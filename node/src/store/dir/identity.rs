@@ -37,6 +37,15 @@ pub struct Identity {
     pub place: Place,
 }
 
+impl Identity {
+    /// The identity of a new directory, with a random incarnation.
+    pub(crate) fn new(cluster_id: Option<[u8; 16]>, node_id: u64) -> Identity {
+        // On the wire, 0 means that there is no incarnation.
+        let incarnation = rand::random::<u64>() | 1;
+        Identity { format: 0, cluster_id, node_id, incarnation, place: Place::default() }
+    }
+}
+
 /// All that IDENTITY says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Written {
@@ -57,7 +66,7 @@ impl Written {
     /// Makes this the IDENTITY of `dir`, durably, and returns it with the place of the new file.
     pub(crate) fn write(self, dir: &Path) -> io::Result<Written> {
         let Identity { cluster_id, node_id, incarnation, place, .. } = self.identity;
-        let cluster = cluster_id.map_or_else(|| "pending".to_owned(), |id| hex(&id));
+        let cluster = cluster_id.map_or_else(|| "pending".to_owned(), hex::encode);
         let mut fields = vec![
             ("cluster", cluster),
             ("node", node_id.to_string()),
@@ -95,10 +104,6 @@ impl Written {
         };
         Ok(Written { identity, file: record.place()?, founds: record.is_set("founds")? })
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn unhex(text: &str) -> Option<[u8; 16]> {

@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use super::data_dir::{DataDir, is_database};
+use super::layout::is_database;
 
 /// The permissions of the group and of all others.
 const OTHERS: u32 = 0o077;
@@ -31,23 +31,7 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
 
-impl DataDir {
-    /// Takes all permissions from other users, which older releases and copying tools leave them.
-    pub(crate) fn make_private(&self) {
-        // Without an identity, files of these names may be somebody else's.
-        if self.identity().is_some()
-            && let Err(error) = tighten_node(self.path())
-        {
-            tracing::warn!(
-                "other users may be able to read this node's data: {error}; give all files in {} to \
-                 the node's user",
-                self.path().display()
-            );
-        }
-    }
-}
-
-fn tighten_node(root: &Path) -> io::Result<()> {
+pub(super) fn tighten_node(root: &Path) -> io::Result<()> {
     let (mut is_shared, mut tightened) = (false, Ok(()));
     for entry in fs::read_dir(root)? {
         let entry = entry?;

@@ -109,7 +109,7 @@ impl Record {
         file.write_all(self.format(name).as_bytes())?;
         sync::all(&file)?;
         fs::rename(aside, path)?;
-        sync_parent(path)
+        sync::parent(path)
     }
 
     /// The place that [`Record::write_with_place`] noted; `None` if another method wrote the file.
@@ -176,20 +176,6 @@ impl Record {
 /// Creates an empty file that only its owner can read.
 fn create(path: &Path) -> io::Result<File> {
     File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
-}
-
-/// Syncs a directory, so that the names in it survive a power cut.
-pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-    sync::all(&File::open(path)?)
-}
-
-/// Syncs the directory that holds `path`.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => sync_dir(Path::new(".")),
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -194,7 +194,7 @@ mod tests {
 
     use super::*;
     use crate::store::LogStore;
-    use crate::store::dir::data_dir::{Layout, LogFormat};
+    use crate::store::dir::layout::{Layout, LogFormat};
     use crate::store::state::rows::LARGE_BYTES;
 
     fn open(path: &Path) -> DataDir {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use holdfast_machine::{State, objects};
 
-use super::dir::data_dir::{Layout, LogFormat};
+use super::dir::layout::{Layout, LogFormat};
 use super::state::bodies::{Bodies, Hash};
 use super::state::building::Building;
 use super::state::damage;

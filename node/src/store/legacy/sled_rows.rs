@@ -56,13 +56,8 @@ pub(super) fn read(path: &Path, fault: Fault) -> Result<Old, StoreError> {
 }
 
 fn join(db: &Db, key: &[u8], head: &[u8]) -> Result<Arc<[u8]>, ReadError> {
-    let head = Head::parse(head)?;
-    Ok(match head.whole()? {
-        Some(value) => Arc::from(value),
-        None => Arc::from(
-            head.join(|part| -> Result<_, ReadError> { Ok(db.get(&part_key(key, part))?) })?,
-        ),
-    })
+    let part = |part| -> Result<_, ReadError> { Ok(db.get(&part_key(key, part))?) };
+    Ok(Head::parse(head)?.join(part)?.into())
 }
 
 fn part_key(key: &[u8], part: u16) -> Vec<u8> {

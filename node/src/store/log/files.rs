@@ -17,7 +17,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::frame::{HEADER_BYTES, Header, Kind, Spot, frame_bytes};
-use crate::store::dir::{private, record};
+use crate::store::dir::private;
 use crate::store::{Fault, locked, sync};
 
 /// The files of one log, open for reading.
@@ -220,5 +220,5 @@ pub(super) fn create_dir(path: &Path) -> io::Result<()> {
         fs::remove_dir_all(path)?;
     }
     private::create_dir(path)?;
-    record::sync_parent(path)
+    sync::parent(path)
 }

@@ -37,8 +37,8 @@ use summary::Summary;
 use tail::{TAIL_BYTES_MAX, Tail};
 pub(super) use tip::Tip;
 
-use super::dir::data_dir::LogFormat;
-use super::queue::{Queue, Thread};
+use super::dir::layout::LogFormat;
+use super::queue::{Queue, Thread, finish_all};
 use super::{DataDir, Done, GroupCommits, StoreError, locked};
 
 /// The longest entry: 60 MiB, far beyond any limit of the layers above.
@@ -384,30 +384,14 @@ impl Shared {
         Ok(())
     }
 
-    /// Ends a group: everyone in it gets the same answer.
-    fn finish_group(&self, outcome: &io::Result<()>) {
-        // Under the lock, so that a fault raised before this line cannot be overtaken.
-        let waiting = {
-            let mut in_flight = locked(&self.in_flight);
-            std::mem::take(&mut *in_flight)
-        };
-        for done in waiting {
-            let outcome = match outcome {
-                Ok(()) => self.files.fault().check(),
-                Err(error) => Err(io::Error::other(error.to_string())),
-            };
-            done(outcome);
-        }
-    }
-
     /// Fails all that waits, without the writer thread, which may wait for a disk that hangs.
     fn fail_all(&self) {
         self.queue.close();
         let queued: VecDeque<Job> = self.queue.take(Some(Duration::ZERO)).jobs;
-        let error = io::Error::other(self.files.fault().text().unwrap_or_default());
-        self.finish_group(&Err(io::Error::other(error.to_string())));
+        let text = self.files.fault().text().unwrap_or_default();
+        finish_all(&self.in_flight, &Err(io::Error::other(text.clone())), self.files.fault());
         for job in queued {
-            finish(job.done, Err(io::Error::other(error.to_string())));
+            finish(job.done, Err(io::Error::other(text.clone())));
         }
     }
 }
@@ -453,7 +437,7 @@ impl Writer {
         if outcome.is_ok() {
             locked(&self.shared.tail).written(last);
         }
-        self.shared.finish_group(&outcome);
+        finish_all(&self.shared.in_flight, &outcome, self.shared.files.fault());
         outcome
     }
 

@@ -14,18 +14,17 @@
 //!   removed after it.
 //! - What is read has the hash it is read under; otherwise that read fails (see [`Damaged`]).
 
-use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use rustix::io::Errno;
 
-use super::damage::Damaged;
 use super::db::{Changes, Db, Sizes};
 use super::files::Files;
 use super::rows::{self, Head, LARGE_BYTES, ReadError};
-use crate::store::{Fault, StoreError, locked};
+use crate::store::error::Damaged;
+use crate::store::{Fault, StoreError};
 
 /// What a body is found by.
 pub type Hash = [u8; 32];
@@ -235,103 +234,21 @@ fn mark_key(hash: &Hash) -> Vec<u8> {
     [&[MARKS][..], hash].concat()
 }
 
-fn name(hash: &Hash) -> String {
+pub(super) fn name(hash: &Hash) -> String {
     blake3::Hash::from_bytes(*hash).to_hex().to_string()
 }
 
-/// Where bodies can be read: those that wait for a checkpoint, and the databases.
-pub(crate) struct Readable(Mutex<Inner>);
-
-struct Inner {
-    /// Each with the applied index that brought it last.
-    waiting: HashMap<Hash, (Arc<[u8]>, u64)>,
-    /// The one in use first, then those before it that somebody may still read.
-    stores: Vec<Arc<Bodies>>,
-}
-
-impl Readable {
-    pub(crate) fn new(bodies: Arc<Bodies>) -> Readable {
-        Readable(Mutex::new(Inner { waiting: HashMap::new(), stores: vec![bodies] }))
-    }
-
-    /// Makes bodies readable that wait for a checkpoint.
-    pub(crate) fn add(&self, bodies: &[BodyChange], applied_index: u64) {
-        let mut inner = self.lock();
-        for (hash, bytes) in bodies {
-            if let Some(bytes) = bytes {
-                inner.waiting.insert(*hash, (bytes.clone(), applied_index));
-            }
-        }
-    }
-
-    /// Forgets what a checkpoint has brought into the database.
-    pub(crate) fn written(&self, applied_index: u64) {
-        self.lock().waiting.retain(|_, (_, index)| *index > applied_index);
-    }
-
-    /// Forgets a body that is in its file, unless it has come once more since.
-    pub(crate) fn is_in_file(&self, hash: &Hash, applied_index: u64) {
-        let mut inner = self.lock();
-        if inner.waiting.get(hash).is_some_and(|(_, index)| *index <= applied_index) {
-            inner.waiting.remove(hash);
-        }
-    }
-
-    /// Reads from another generation's first.
-    pub(crate) fn prefer(&self, bodies: Arc<Bodies>) {
-        self.lock().stores.insert(0, bodies);
-    }
-
-    /// Reads no more from those that nobody needs.
-    pub(crate) fn forget(&self, bodies: &Arc<Bodies>) {
-        self.lock().stores.retain(|readable| !Arc::ptr_eq(readable, bodies));
-    }
-
-    /// Reads a body and checks its hash; none if it is nowhere.
-    pub(crate) fn read(&self, hash: &Hash) -> io::Result<Option<Arc<[u8]>>> {
-        let stores = {
-            let inner = self.lock();
-            if let Some((bytes, _)) = inner.waiting.get(hash) {
-                return Ok(Some(bytes.clone()));
-            }
-            inner.stores.clone()
-        };
-        // Damaged in one of them, it may be whole in another.
-        let mut damaged = None;
-        for bodies in stores {
-            match bodies.read(hash) {
-                Ok(Some(bytes)) => return Ok(Some(bytes.into())),
-                Ok(None) => {}
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => damaged = Some(error),
-                Err(error) => return Err(error),
-            }
-        }
-        damaged.map_or(Ok(None), Err)
-    }
-
-    /// What to say of a body that is nowhere although a state names it.
-    pub(crate) fn missing(&self, hash: &Hash) -> Damaged {
-        let stores = &self.lock().stores;
-        let path = stores.first().map(|bodies| bodies.db.path().to_owned());
-        Damaged { path: path.unwrap_or_default(), cause: format!("body {} is missing", name(hash)) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        locked(&self.0)
-    }
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::super::rows::ROW_BYTES_MAX;
     use super::*;
 
-    fn made(temp: &tempfile::TempDir) -> Bodies {
+    pub(crate) fn made(temp: &tempfile::TempDir) -> Bodies {
         let fault = Fault::new(Arc::new(|_| {}));
         Bodies::create(&temp.path().join("bodies"), fault).expect("create")
     }
 
-    fn body(bytes: usize) -> (Hash, Vec<u8>) {
+    pub(crate) fn body(bytes: usize) -> (Hash, Vec<u8>) {
         let body: Vec<u8> = (0..bytes).map(|at| u8::try_from(at % 251).expect("small")).collect();
         (*blake3::hash(&body).as_bytes(), body)
     }
@@ -435,39 +352,5 @@ mod tests {
             bodies.read(&hash).expect("it is in a file now").is_some_and(|found| found == small)
         );
         bodies.sync().expect("it is no fault of the whole store");
-    }
-
-    #[test]
-    fn what_is_damaged_in_one_generation_is_read_from_another() {
-        let temps = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-        let [old, new] = [0, 1].map(|at| Arc::new(made(&temps[at])));
-        let (hash, bytes) = body(10);
-        old.put(&hash, &bytes).expect("put");
-        new.put(&hash, b"damaged").expect("put");
-        let readable = Readable::new(old.clone());
-        readable.prefer(new);
-        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
-        readable.forget(&old);
-        assert_eq!(readable.read(&hash).expect_err("damaged").kind(), io::ErrorKind::InvalidData);
-    }
-
-    #[test]
-    fn what_waits_is_read_until_it_is_written() {
-        let temp = tempfile::tempdir().expect("a directory");
-        let bodies = Arc::new(made(&temp));
-        let readable = Readable::new(bodies.clone());
-        let (hash, bytes) = body(10);
-        readable.add(&[(hash, Some(Arc::from(&*bytes)))], 5);
-        readable.add(&[(hash, None)], 6);
-        readable.written(4);
-        readable.is_in_file(&hash, 4);
-        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
-        readable.written(5);
-        assert_eq!(readable.read(&hash).expect("read"), None);
-        readable.add(&[(hash, Some(Arc::from(&*bytes)))], 7);
-        readable.is_in_file(&hash, 7);
-        assert_eq!(readable.read(&hash).expect("read"), None);
-        bodies.put(&hash, &bytes).expect("put");
-        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
     }
 }

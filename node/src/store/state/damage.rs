@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 
 use super::bodies::Hash;
@@ -18,21 +18,6 @@ use crate::store::{StoreError, locked};
 
 /// How many damaged bodies are remembered: with more of them the whole disk is in doubt.
 const KNOWN_MAX: usize = 4096;
-
-/// Why a body cannot be read here. It comes as an [`io::Error`] of the kind `InvalidData`.
-#[derive(Debug, thiserror::Error)]
-#[error("{} is damaged: {cause}", path.display())]
-pub(crate) struct Damaged {
-    /// The file, or the directory of the database.
-    pub(crate) path: PathBuf,
-    pub(crate) cause: String,
-}
-
-impl From<Damaged> for io::Error {
-    fn from(damaged: Damaged) -> io::Error {
-        io::Error::new(io::ErrorKind::InvalidData, damaged)
-    }
-}
 
 thread_local! {
     static IS_LOADING: Cell<bool> = const { Cell::new(false) };
@@ -110,6 +95,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::store::error::Damaged;
 
     fn damaged() -> io::Result<()> {
         Err(Damaged { path: "/d/file".into(), cause: "it is short".to_owned() }.into())

@@ -26,9 +26,9 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::damage::Damaged;
 use super::rows;
-use crate::store::dir::{private, record};
+use crate::store::dir::private;
+use crate::store::error::Damaged;
 use crate::store::{Fault, StoreError, sync};
 
 /// How long a database closed by this very process may still hold its file lock.
@@ -95,9 +95,9 @@ impl Db {
         let conf = path.join("conf");
         File::open(&conf).and_then(|f| f.sync_all()).map_err(StoreError::io("sync", &conf))?;
         let blobs = path.join("blobs");
-        record::sync_dir(&blobs).map_err(StoreError::io("sync", &blobs))?;
-        record::sync_dir(path).map_err(StoreError::io("sync", path))?;
-        record::sync_parent(path).map_err(StoreError::io("sync the directory above", path))?;
+        sync::dir(&blobs).map_err(StoreError::io("sync", &blobs))?;
+        sync::dir(path).map_err(StoreError::io("sync", path))?;
+        sync::parent(path).map_err(StoreError::io("sync the directory above", path))?;
         Ok(db)
     }
 
@@ -133,7 +133,7 @@ impl Db {
         watch(config, fault.clone(), Arc::downgrade(&alive));
         let db = Self { tree, file, path: path.to_owned(), fault, _alive: alive };
         db.sync().map_err(StoreError::io("sync", path))?;
-        record::sync_dir(path).map_err(StoreError::io("sync", path))?;
+        sync::dir(path).map_err(StoreError::io("sync", path))?;
         Ok(db)
     }
 
@@ -309,7 +309,7 @@ fn remove_snapshots(path: &Path, only_unfinished: bool) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
-    record::sync_dir(path)
+    sync::dir(path)
 }
 
 /// Raises the fault for errors on sled's own threads, until the database is dropped.

@@ -13,7 +13,6 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::store::dir::record;
 use crate::store::{Fault, StoreError, sync};
 
 /// Where they are, in the directory of the database.
@@ -37,8 +36,7 @@ impl Files {
         let path = path.join(NAME);
         if !path.is_dir() {
             fs::create_dir(&path).map_err(StoreError::io("create directory", &path))?;
-            record::sync_parent(&path)
-                .map_err(StoreError::io("sync the directory above", &path))?;
+            sync::parent(&path).map_err(StoreError::io("sync the directory above", &path))?;
         }
         let dir = File::open(&path).map_err(StoreError::io("open", &path))?;
         let files = Self { path, dir, fault, is_changed: AtomicBool::new(true) };

@@ -8,11 +8,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::Row;
 use super::bodies::Bodies;
 use super::db::{Changes, Db};
 use super::rows;
-use super::table::Table;
+use super::table::{Row, Table};
 use crate::store::{DataDir, StoreError};
 
 /// The key of the applied index, which has 8 bytes, big-endian.
@@ -22,7 +21,7 @@ const KEY_BYTES_MAX: usize = 8 << 10;
 
 /// An open generation.
 pub(crate) struct Generation {
-    pub(crate) table: Table,
+    pub(super) table: Table,
     /// Has the database, and is shared with readers.
     pub(crate) bodies: Arc<Bodies>,
     pub(crate) number: u64,

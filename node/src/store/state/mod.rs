@@ -21,9 +21,11 @@ pub(crate) mod damage;
 pub(crate) mod db;
 pub(crate) mod files;
 pub(crate) mod generation;
+pub(crate) mod pending;
+mod readable;
 pub(crate) mod rewrite;
 pub(crate) mod rows;
-mod table;
+pub(crate) mod table;
 mod writer;
 
 use std::io;
@@ -35,36 +37,24 @@ use std::time::Duration;
 use holdfast_machine::grouped;
 
 use super::pins::Pins;
-use super::queue::{LOOK_EVERY, Queue, Thread};
+use super::queue::{LOOK_EVERY, Queue, Thread, finish_all};
 use super::{DataDir, Done, StoreError, legacy, locked};
-use bodies::{BodyChange, Hash, Readable};
+use bodies::{BodyChange, Hash};
 use building::Building;
 use damage::Damage;
 use generation::{Generation, check_row};
+use pending::{RowChange, row_weight};
+use readable::Readable;
 use rewrite::Contents;
 use rows::LARGE_BYTES;
+use table::Row;
 use writer::Writer;
-
-/// Key and value of a row.
-pub type Row = (Arc<[u8]>, Arc<[u8]>);
-
-/// A change of a row.
-#[derive(Debug, Clone)]
-pub struct RowChange {
-    /// Its key.
-    pub key: Arc<[u8]>,
-    /// Its new value, unless it was removed.
-    pub value: Option<Arc<[u8]>>,
-    /// Whether there was no such row before.
-    pub is_new: bool,
-}
 
 /// How much may wait for the thread, in bytes of rows and weight of bodies.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// A byte of a body counts as much as so many of rows. Rows are in memory anyway, and waiting costs
 /// them little; bodies are to take little of it, so few of them fill the queue.
 const BODY_WEIGHT: usize = 8;
-const CONTAINER_BYTES: usize = 64;
 
 /// A handle to the state; clones share it, and dropping the last one is a
 /// [`StateStore::shutdown`].
@@ -76,25 +66,25 @@ struct Handle {
     writer: Mutex<Option<Thread>>,
 }
 
-pub(super) struct Shared {
-    pub(super) dir: DataDir,
-    pub(super) queue: Queue<Job>,
-    pub(super) synced_index: AtomicU64,
-    pub(super) checkpoints: AtomicU64,
+struct Shared {
+    dir: DataDir,
+    queue: Queue<Job>,
+    synced_index: AtomicU64,
+    checkpoints: AtomicU64,
     /// Of the writes that the thread has yet to take in.
-    pub(super) queued_bytes: AtomicU64,
+    queued_bytes: AtomicU64,
     /// What the database takes on the disk.
-    pub(super) disk_bytes: AtomicU64,
+    disk_bytes: AtomicU64,
     /// Callbacks that wait for the checkpoint that is being written.
-    pub(super) in_flight: Mutex<Vec<Done>>,
-    pub(super) readable: Readable,
-    pub(super) damage: Damage,
-    pub(super) pins: Pins,
+    in_flight: Mutex<Vec<Done>>,
+    readable: Readable,
+    damage: Damage,
+    pins: Pins,
     /// The number of the next generation that is built.
-    pub(super) next_generation: AtomicU64,
+    next_generation: AtomicU64,
 }
 
-pub(super) enum Job {
+enum Job {
     Write {
         rows: Vec<RowChange>,
         bodies: Vec<BodyChange>,
@@ -369,24 +359,18 @@ impl Shared {
         }
     }
 
-    pub(super) fn closed(&self) -> io::Error {
+    fn closed(&self) -> io::Error {
         let text = self.dir.fault().text();
         io::Error::other(text.unwrap_or_else(|| "the state store is closed".to_owned()))
     }
 
     /// Ends what waits for a checkpoint.
-    pub(super) fn finish(&self, outcome: &io::Result<()>) {
-        let waiting = std::mem::take(&mut *locked(&self.in_flight));
-        for done in waiting {
-            done(match outcome {
-                Ok(()) => self.dir.fault().check(),
-                Err(error) => Err(io::Error::other(error.to_string())),
-            });
-        }
+    fn finish(&self, outcome: &io::Result<()>) {
+        finish_all(&self.in_flight, outcome, self.dir.fault());
     }
 
     /// Fails all that waits, without the writer thread, which may hang in the engine.
-    pub(super) fn fail_all(&self) {
+    fn fail_all(&self) {
         self.queue.close();
         let queued = self.queue.take(Some(Duration::ZERO)).jobs;
         self.finish(&Err(self.closed()));
@@ -397,7 +381,7 @@ impl Shared {
 }
 
 impl Job {
-    pub(super) fn finish(self, outcome: io::Result<()>) {
+    fn finish(self, outcome: io::Result<()>) {
         match self {
             Self::Write { .. } | Self::Rewrite { .. } => {}
             Self::Sync(done) | Self::Swap(_, done) | Self::Mend(_, _, done) => done(outcome),
@@ -412,9 +396,4 @@ fn weight(rows: &[RowChange], bodies: &[BodyChange], body_weight: usize) -> usiz
     };
     let of_row = |row: &RowChange| row_weight(&row.key, row.value.as_deref());
     rows.iter().map(of_row).sum::<usize>() + bodies.iter().map(of_body).sum::<usize>()
-}
-
-/// What a row costs that waits for the disk, with something for its containers.
-pub(super) fn row_weight(key: &[u8], value: Option<&[u8]>) -> usize {
-    key.len() + value.map_or(0, <[u8]>::len) + CONTAINER_BYTES
 }

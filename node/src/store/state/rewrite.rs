@@ -151,9 +151,8 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
-    use crate::store::BodyChange;
-    use crate::store::state::{Row, RowChange, StateStore};
     use crate::store::tests::Modelled;
+    use crate::store::{BodyChange, Row, RowChange, StateStore};
 
     const BODIES: u32 = 1_000;
     const LEFT: u32 = 10;

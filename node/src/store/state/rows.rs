@@ -146,11 +146,6 @@ impl<'a> Head<'a> {
         Ok(Self { crc, parts, bytes, data })
     }
 
-    /// The value, if it is all in the head.
-    pub(crate) fn whole(self) -> Result<Option<&'a [u8]>, RowError> {
-        if self.parts > 0 { Ok(None) } else { self.check(self.data).map(|()| Some(self.data)) }
-    }
-
     /// Puts the value together; `part` fetches rows by number.
     pub(crate) fn join<E: From<RowError>>(
         self,
@@ -161,12 +156,8 @@ impl<'a> Head<'a> {
         for number in 1..=self.parts {
             value.extend_from_slice(&part(number)?.ok_or(RowError::Missing(number))?);
         }
-        self.check(&value)?;
+        check(&value, self.bytes, self.crc)?;
         Ok(value)
-    }
-
-    fn check(&self, value: &[u8]) -> Result<(), RowError> {
-        check(value, self.bytes, self.crc)
     }
 }
 

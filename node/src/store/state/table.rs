@@ -14,8 +14,10 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
-use super::Row;
 use super::db::{Changes, Db};
+
+/// Key and value of a row.
+pub type Row = (Arc<[u8]>, Arc<[u8]>);
 
 const WHOLE: u8 = 0x01;
 const PARTS: u8 = 0x02;
@@ -27,14 +29,14 @@ const PART_BYTES: usize = (4 << 10) - 8;
 
 /// Knows which rows are in parts, so that a write needs no read.
 #[derive(Default)]
-pub(crate) struct Table {
+pub(super) struct Table {
     /// The number of parts, by the key of the row.
     parts: HashMap<Arc<[u8]>, u16>,
 }
 
 impl Table {
     /// Calls `each` with every row, those in parts last.
-    pub(crate) fn read(db: &Db, mut each: impl FnMut(Row) -> io::Result<()>) -> io::Result<Self> {
+    pub(super) fn read(db: &Db, mut each: impl FnMut(Row) -> io::Result<()>) -> io::Result<Self> {
         for row in db.range(&[WHOLE], &[PARTS]) {
             let (key, value) = row?;
             each((Arc::from(&key[1..]), Arc::from(&*value)))?;
@@ -63,12 +65,12 @@ impl Table {
     }
 
     /// The size of a row's parts. Removing them costs as much, because sled writes their nodes again.
-    pub(crate) fn parts_bytes(&self, key: &[u8]) -> usize {
+    pub(super) fn parts_bytes(&self, key: &[u8]) -> usize {
         self.parts.get(key).map_or(0, |parts| usize::from(*parts) * PART_BYTES)
     }
 
     /// Adds what gives a row its new value, or removes it, to `changes`. The caller must write them.
-    pub(crate) fn stage(&mut self, changes: &mut Changes, key: &[u8], value: Option<&[u8]>) {
+    pub(super) fn stage(&mut self, changes: &mut Changes, key: &[u8], value: Option<&[u8]>) {
         let had = if self.parts.is_empty() { 0 } else { self.parts.remove(key).unwrap_or(0) };
         let whole_key = || [&[WHOLE], key].concat();
         let mut has = 0;

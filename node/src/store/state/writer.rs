@@ -7,8 +7,7 @@
 //! - A large body is in its file before the checkpoint that names it begins. After a crash in between it
 //!   is there without a name, until the log, which has it too, names it.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,8 +16,9 @@ use std::time::{Duration, Instant};
 use super::bodies::{Action, Bodies, BodyChange, Hash};
 use super::db::Changes;
 use super::generation::{Generation, discard};
+use super::pending::{Body, Came, Pending, RowChange};
 use super::rewrite::{Contents, Rewrite};
-use super::{Job, Row, RowChange, Shared, row_weight};
+use super::{Job, Shared};
 use crate::store::{Done, locked};
 
 /// How often the queue is emptied, and bodies are looked for that nobody reads any more.
@@ -26,22 +26,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A checkpoint is made this long after the one before, if there is something to write. A row that changes
 /// often is written once in this time.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
-/// Or as soon as so many rows have changed, one that changes often each time: a node that was killed applies the
-/// log from the last checkpoint on, which takes a fraction of a second then.
-const CHECKPOINT_CHANGES: usize = 1 << 16;
-/// Or as soon as so many different rows and bodies are collected, or so many bytes of them. Small bodies cannot be
-/// read while sled applies a batch, and it frees no memory meanwhile.
-const CHECKPOINT_ROWS: usize = 4096;
-const CHECKPOINT_BYTES: usize = 2 << 20;
-/// What the removal of a stored body counts for; its size is not known here.
-const REMOVED_BODY_BYTES: usize = 4 << 10;
 /// How long after a failed attempt the state is written anew again.
 const REWRITE_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// How many bodies are removed between two looks at the queue.
 const REMOVALS_MAX: usize = 256;
 
 /// The thread's own.
-pub(crate) struct Writer {
+pub(super) struct Writer {
     shared: Arc<Shared>,
     generation: Generation,
     pending: Pending,
@@ -60,59 +51,6 @@ struct Retired {
     unread_from: u64,
 }
 
-/// What the next checkpoint will write.
-#[derive(Default)]
-struct Pending {
-    /// The newest value of each.
-    rows: BTreeMap<Arc<[u8]>, NewRow>,
-    bodies: BTreeMap<Hash, Body>,
-    bytes: usize,
-    changes: usize,
-    applied_index: Option<u64>,
-}
-
-/// What becomes of a row.
-struct NewRow {
-    /// None if it is removed.
-    value: Option<Arc<[u8]>>,
-    /// Whether the database does not have it.
-    is_new: bool,
-}
-
-/// What becomes of a body.
-enum Body {
-    Comes(Came),
-    /// No row names it from `at` on. How it came, if it did so with this very checkpoint.
-    Goes {
-        at: u64,
-        came: Option<Came>,
-    },
-}
-
-/// How a body comes.
-enum Came {
-    /// To be written with the checkpoint.
-    Here(Arc<[u8]>),
-    InFile,
-}
-
-impl Came {
-    fn action(&self) -> Action<'_> {
-        match self {
-            Self::Here(bytes) => Action::Put(bytes),
-            Self::InFile => Action::Keep,
-        }
-    }
-
-    /// How many it holds in memory.
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Here(bytes) => bytes.len(),
-            Self::InFile => 0,
-        }
-    }
-}
-
 /// The marked bodies, and from which index on nobody needs them.
 #[derive(Default)]
 struct Marked {
@@ -122,7 +60,7 @@ struct Marked {
 }
 
 impl Writer {
-    pub(crate) fn new(shared: Arc<Shared>, generation: Generation) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, generation: Generation) -> Self {
         Self {
             shared,
             generation,
@@ -135,7 +73,7 @@ impl Writer {
         }
     }
 
-    pub(crate) fn run(mut self) {
+    pub(super) fn run(mut self) {
         loop {
             let mut taken = self.shared.queue.take(self.due());
             let outcome = self.work(&mut taken.jobs);
@@ -403,66 +341,6 @@ impl Writer {
     fn note_disk_bytes(&self) -> io::Result<()> {
         self.shared.disk_bytes.store(self.generation.bodies.db().disk_bytes()?, Ordering::Relaxed);
         Ok(())
-    }
-}
-
-impl Pending {
-    fn is_large(&self) -> bool {
-        self.rows.len() + self.bodies.len() >= CHECKPOINT_ROWS
-            || self.bytes >= CHECKPOINT_BYTES
-            || self.changes >= CHECKPOINT_CHANGES
-    }
-
-    fn add(
-        &mut self,
-        rows: Vec<RowChange>,
-        bodies: Vec<(Hash, Option<Came>)>,
-        header: Row,
-        applied_index: u64,
-    ) {
-        self.changes += rows.len();
-        for row in rows {
-            self.add_row(row);
-        }
-        self.rows.insert(header.0, NewRow { value: Some(header.1), is_new: false });
-        for (hash, came) in bodies {
-            self.bytes += came.as_ref().map_or(0, Came::bytes);
-            let body = match came {
-                Some(came) => Body::Comes(came),
-                None => {
-                    let came = match self.bodies.remove(&hash) {
-                        Some(Body::Comes(came)) => Some(came),
-                        Some(Body::Goes { came, .. }) => came,
-                        None => {
-                            self.bytes += REMOVED_BODY_BYTES;
-                            None
-                        }
-                    };
-                    Body::Goes { at: applied_index, came }
-                }
-            };
-            self.bodies.insert(hash, body);
-        }
-        self.applied_index = Some(applied_index);
-    }
-
-    /// Replaces what was to be written of the row. One that comes and goes between two checkpoints is in none.
-    fn add_row(&mut self, RowChange { key, value, is_new }: RowChange) {
-        self.bytes += row_weight(&key, value.as_deref());
-        match self.rows.entry(key) {
-            Entry::Vacant(entry) => {
-                entry.insert(NewRow { value, is_new });
-            }
-            Entry::Occupied(mut entry) => {
-                self.bytes -= row_weight(entry.key(), entry.get().value.as_deref());
-                if value.is_none() && entry.get().is_new {
-                    let (key, _) = entry.remove_entry();
-                    self.bytes -= row_weight(&key, None);
-                } else {
-                    entry.get_mut().value = value;
-                }
-            }
-        }
     }
 }
 

@@ -108,6 +108,21 @@ impl Node {
         let free_inodes = if found.f_files == 0 { u64::MAX } else { found.f_favail };
         Ok(self.quota.note_free(self.peers.own().node_id, free_bytes, free_inodes))
     }
+
+    /// Answers `Peer.Space`.
+    pub(crate) async fn space_for_peer(&self) -> io::Result<peer::SpaceResponse> {
+        let space = self.look_at_disk().await?;
+        Ok(peer::SpaceResponse {
+            free_bytes: space.free_bytes,
+            floor_bytes: space.floor_bytes,
+            low: space.is_low,
+            free_inodes: space.free_inodes,
+            floor_inodes: space.floor_inodes,
+            disk_waits_ms: u64::try_from(self.waits_for_disk().hangs.as_millis())
+                .unwrap_or(u64::MAX),
+            slow: self.alarms.is_raised(alarm::DISK_SLOW),
+        })
+    }
 }
 
 async fn look_at_disks(node: &Arc<Node>) {
@@ -136,7 +151,7 @@ async fn look_at_disks(node: &Arc<Node>) {
         node.alarms.clear(alarm::DISK_LOW);
     }
     waste::look(node, &own);
-    if !matches!(node.lead.borrow().leader, Leader::Me(_)) {
+    if !node.is_leader() {
         return node.quota.note_voters(None, finished);
     }
     let answers = ask_voters(node).await;

@@ -20,6 +20,7 @@ use holdfast_proto::peer;
 
 use super::ask_voters;
 use crate::monitoring::alarm;
+use crate::monitoring::words::millis;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
@@ -192,8 +193,7 @@ impl Disk {
         let hangs = waits.hangs.min(now.saturating_duration_since(self.awake_since));
         if hangs >= HANGS_AFTER {
             let waited = waits.write;
-            let came =
-                wall_ms.saturating_sub(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
+            let came = wall_ms.saturating_sub(millis(waited));
             let since_unix_ms = self.stall.map_or(came, |stall| stall.since_unix_ms);
             self.stall = Some(Stall { since_unix_ms, last: now, waited, hangs: true });
             return LOOK_AGAIN_EVERY;

@@ -19,6 +19,7 @@ use std::time::Duration;
 use holdfast_proto::v1;
 use openraft::async_runtime::WatchReceiver as _;
 
+use crate::monitoring::words::millis;
 use crate::request::node::Node;
 pub(crate) use survey::run;
 
@@ -41,7 +42,8 @@ impl Node {
                 crate::runtime::until(crate::runtime::now() + patience, asked).await.is_none();
             is_late.then_some((id, patience))
         };
-        let late = futures::future::join_all(self.other_members().into_iter().map(ask)).await;
+        let late =
+            futures::future::join_all(self.peers.roster().others().into_iter().map(ask)).await;
         let mut own = self.report();
         for (id, waited) in late.into_iter().flatten() {
             let error = format!("no answer within {} ms", waited.as_millis());
@@ -69,13 +71,4 @@ impl Node {
         let voters = membership.membership().get_joint_config();
         verdict::Facts { own: own_id, members: &members, voters, reports: &reports }.judge()
     }
-
-    fn other_members(&self) -> Vec<u64> {
-        let own = self.peers.own().node_id;
-        self.peers.roster().members().into_keys().filter(|id| *id != own).collect()
-    }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use holdfast_proto::{peer, v1};
 
-use super::millis;
 use crate::config::Config;
+use crate::monitoring::words::millis;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
 
@@ -21,7 +21,7 @@ impl Node {
 
     pub(super) fn report(&self) -> v1::NodeReport {
         let (node_id, lead) = (self.peers.own().node_id, self.lead.borrow().clone());
-        let others = self.other_members();
+        let others = self.peers.roster().others();
         let (leader_id, followers) = match &lead.leader {
             Leader::None => (0, Vec::new()),
             Leader::Other(id) => (*id, Vec::new()),

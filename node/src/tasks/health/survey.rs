@@ -23,7 +23,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let (mut visits, mut visited) = (FuturesUnordered::new(), BTreeSet::new());
     let mut changes = Changes::default();
     loop {
-        let members = node.other_members().into_iter();
+        let members = node.peers.roster().others().into_iter();
         visits.extend(members.filter(|id| visited.insert(*id)).map(|id| visit(&node, id)));
         if visits.is_empty() {
             runtime::next_period(ASK_EVERY).await;

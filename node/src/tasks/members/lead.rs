@@ -1,14 +1,16 @@
 //! The other members as the leader sees them, and handing the lead to one of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_proto::v1;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::VoteRequest;
 
-use super::{CAUGHT_UP_ENTRIES, Refused, best_heir};
-use crate::raft::types::{LogId, Raft, Vote};
+use super::{ALIVE_MAX, CAUGHT_UP_ENTRIES, Refused, answered};
+use crate::monitoring::words::millis;
+use crate::raft::Raft;
+use crate::raft::types::{LogId, Vote};
 use crate::request::leadership::{Epoch, Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
@@ -29,6 +31,21 @@ pub(crate) fn silent(node: &Node) -> BTreeMap<u64, Duration> {
         false => Duration::from_millis(node.follower(&epoch, id).silent_ms),
     };
     node.peers.roster().members().into_keys().map(|id| (id, silent(id))).collect()
+}
+
+/// The voter other than this node that has most of the log, among those that are fit for the lead.
+pub(crate) fn best_heir(raft: &Raft, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
+    let voters: BTreeSet<u64> = raft.voter_ids().collect();
+    let silent = answered(raft);
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let replication = metrics.replication.as_ref()?;
+    replication
+        .iter()
+        .filter(|(id, _)| **id != metrics.id && voters.contains(id) && is_fit(**id))
+        .filter(|(id, _)| silent.get(id).is_some_and(|silent| *silent < ALIVE_MAX))
+        .max_by_key(|(_, matched)| **matched)
+        .map(|(id, _)| *id)
 }
 
 impl Node {
@@ -53,7 +70,7 @@ impl Node {
         let is_near = matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= committed);
         v1::Follower {
             node_id: id,
-            silent_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
+            silent_ms: millis(silent),
             error: error.or_else(overdue).or(entries).unwrap_or_default(),
             matched_index: matched,
             behind: !is_near || self.snapshots.transfers.is_under_way(id),

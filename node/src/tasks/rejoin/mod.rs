@@ -240,7 +240,7 @@ async fn confirmed(node: &Node) -> Option<u64> {
         // It alone is the quorum, as its log says.
         return Some(0);
     }
-    let others = || roster.members().into_keys().filter(|id| *id != own);
+    let others = || roster.others().into_iter();
     // The leader may have joined after this directory was copied.
     roster.learn_unlisted();
     let greeted = others().map(|id| greet(&node.peers, id));

@@ -6,7 +6,6 @@ use std::fmt;
 use std::time::Duration;
 
 use holdfast_proto::v1::{BrokenLink, Link, MemberHealth, MemberState, Verdict};
-use prometheus_client::registry::Unit;
 
 use super::page::Page;
 use crate::request::node::Node;
@@ -64,12 +63,11 @@ fn links(links: Vec<&Link>, page: &mut Page<'_>) -> fmt::Result {
         "Whether the last call of this node to another one failed",
         links.iter().map(|link| (to(link), u64::from(link.failing))),
     )?;
-    let seconds = |link: &Link| Some(Duration::from_micros(link.round_trip_us?).as_secs_f64());
+    let round_trip = |link: &Link| Some(Duration::from_micros(link.round_trip_us?));
     let working = links.iter().filter(|link| !link.failing);
-    page.gauge_in(
+    page.seconds_by(
         "link_round_trip",
         "Median of the last round trips from this node to another one",
-        &Unit::Seconds,
-        working.filter_map(|link| Some((to(link), seconds(link)?))),
+        working.filter_map(|link| Some((to(link), round_trip(link)?))),
     )
 }

@@ -190,11 +190,10 @@ impl Now {
         let own = node.peers.own().node_id;
         let silent = members::silent(node);
         let silent = silent.into_iter().filter(|(id, _)| *id != own);
-        page.gauge_in(
+        page.seconds_by(
             "raft_peer_silence",
             "Time since the leader last heard from another node; reported by the leader",
-            &Unit::Seconds,
-            silent.map(|(id, silent)| ([("node", id.to_string())], silent.as_secs_f64())),
+            silent.map(|(id, silent)| ([("node", id.to_string())], silent)),
         )?;
         let metrics = node.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -294,11 +293,10 @@ impl Now {
             "Free inodes below which writes that add data are refused",
             inodes.map(|space| ([], space.floor_inodes)),
         )?;
-        page.gauge_in(
+        page.seconds_by(
             "disk_wait",
             "Time that the oldest pending write of this node has been waiting for the disk",
-            &Unit::Seconds,
-            [([], node.waits_for_disk().write.as_secs_f64())],
+            [([], node.waits_for_disk().write)],
         )?;
         let (quota, disk) = node.quota.refused();
         let refused = [("quota", quota), ("disk", disk)];
@@ -324,18 +322,16 @@ impl Now {
         page.gauge("state_revision", "Revision of the state", state.header().revision)?;
         page.gauge("state_rows", "Rows in the state", state.len())?;
         page.bytes("state", "Size of all rows and stored object bodies", state.bytes())?;
-        page.gauge_in(
+        page.seconds_by(
             "cluster_clock",
             "Cluster clock",
-            &Unit::Seconds,
-            [([], Duration::from_millis(state.header().clock_ms).as_secs_f64())],
+            [([], Duration::from_millis(state.header().clock_ms))],
         )?;
         let backup_ms = self.checked(holdfast_machine::backups::last_wall_ms(&state))?;
-        page.gauge_in(
+        page.seconds_by(
             "last_backup_timestamp",
             "Time of the last backup since 1970; 0 if there is none",
-            &Unit::Seconds,
-            [([], Duration::from_millis(backup_ms).as_secs_f64())],
+            [([], Duration::from_millis(backup_ms))],
         )?;
         let is_insecure = self.0.peers.security().in_effect() == crate::store::Network::Insecure;
         page.gauge(

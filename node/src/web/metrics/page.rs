@@ -1,6 +1,7 @@
 //! Writes values that are read at the moment of a scrape.
 
 use std::fmt;
+use std::time::Duration;
 
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeGaugeValue, EncodeMetric as _, MetricEncoder,
@@ -69,15 +70,15 @@ impl Page<'_> {
         Ok(())
     }
 
-    /// As [`Page::gauge_by`], in a unit.
-    pub(super) fn gauge_in<const N: usize>(
+    /// As [`Page::gauge_by`], in seconds.
+    pub(super) fn seconds_by<const N: usize>(
         &mut self,
         name: &str,
         help: &str,
-        unit: &Unit,
-        lines: impl IntoIterator<Item = ([Label; N], f64)>,
+        lines: impl IntoIterator<Item = ([Label; N], Duration)>,
     ) -> fmt::Result {
-        lines_of(self.begin(name, help, Some(unit), MetricType::Gauge)?, lines)
+        let lines = lines.into_iter().map(|(labels, time)| (labels, time.as_secs_f64()));
+        lines_of(self.begin(name, help, Some(&Unit::Seconds), MetricType::Gauge)?, lines)
     }
 
     fn begin<'s>(

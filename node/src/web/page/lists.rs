@@ -8,7 +8,7 @@ use holdfast_machine::{grouped, masters};
 
 use super::inventory::{Inventory, Lock, PARTIES_MAX, Source};
 use super::query::{List, Paged, Query};
-use crate::grpc::NAMESPACE_DEFAULT;
+use crate::grpc::call::NAMESPACE_DEFAULT;
 use crate::monitoring::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX};
 use crate::monitoring::plugin::{Layout, MasterReport, Takeover};
 use crate::monitoring::words::{ago, human};

@@ -32,8 +32,8 @@ use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::Mutex;
 
-use crate::grpc::Calls;
 use crate::grpc::access::caller::Caller;
+use crate::grpc::access::guard;
 use crate::request::node::Node;
 use crate::runtime;
 use crate::store::Network;
@@ -86,15 +86,15 @@ async fn show(
     RawQuery(query): RawQuery,
 ) -> Response {
     let query = Query::parse(&query.unwrap_or_default());
-    let viewer = Viewer { calls: Calls(node), caller: caller.map(|Extension(caller)| caller) };
-    if !viewer.calls.may_read(viewer.caller.as_deref(), &v1::GetHealthRequest::default()) {
+    let viewer = Viewer { node, caller: caller.map(|Extension(caller)| caller) };
+    if !guard::may_read(&viewer.node, viewer.caller.as_deref(), &v1::GetHealthRequest::default()) {
         // The cluster was secured after this request had arrived.
         return document::response(StatusCode::FORBIDDEN, &Notice::secured(runtime::wall_ms()));
     }
     let mut inventories = inventories.lock_owned().await;
     runtime::blocking(move || {
         viewer.render(&mut inventories, &query).unwrap_or_else(|fault| {
-            viewer.calls.0.stop_for(format!("read the state: {fault}"));
+            viewer.node.stop_for(format!("read the state: {fault}"));
             let text = "the state is damaged; this node is stopping\n";
             (StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
         })
@@ -104,13 +104,13 @@ async fn show(
 
 /// A node, and who looks at it.
 struct Viewer {
-    calls: Calls,
+    node: Arc<Node>,
     caller: Option<Arc<Caller>>,
 }
 
 impl Viewer {
     fn render(&self, inventories: &mut Inventories, query: &Query) -> Result<Response, Fault> {
-        let node = &self.calls.0;
+        let node = &self.node;
         let state = node.applied.state();
         let mut used = inventory::namespaces(&state)?;
         used.iter_mut().for_each(|names| names.retain(|name| self.may_list(name)));
@@ -143,7 +143,8 @@ impl Viewer {
     /// Whether the caller may make all the calls that would tell what the page shows of a namespace.
     fn may_list(&self, name: &str) -> bool {
         macro_rules! may {
-            ($($request:ident),+) => {$(self.calls.may_read(
+            ($($request:ident),+) => {$(guard::may_read(
+                &self.node,
                 self.caller.as_deref(),
                 &v1::$request { namespace: name.to_owned(), ..Default::default() },
             ))&&+};

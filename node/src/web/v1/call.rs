@@ -1,7 +1,7 @@
 //! One request, and its way to the cluster: the check of its role, a read, or a write.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -16,13 +16,14 @@ use tokio::sync::Semaphore;
 use super::error::{Error, Result};
 use super::query::{Known, Query};
 use super::{body, headers, wait};
+use crate::grpc;
 use crate::grpc::access::caller::Caller;
 use crate::grpc::access::guard::Check;
 use crate::grpc::access::link;
 use crate::grpc::access::rules::Ruled;
-use crate::grpc::{self, Calls};
+use crate::grpc::connector::{ConnectorCommand as _, ConnectorReply as _};
 use crate::request::node::Node;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 
 /// How long a read or a write may wait for a quorum unless the request says, in milliseconds: several elections.
 const TIMEOUT_MS_DEFAULT: u64 = 5000;
@@ -31,7 +32,7 @@ const TIMEOUT_MS_MAX: u64 = 60_000;
 
 /// What all requests to one node share.
 pub(super) struct Api {
-    pub(super) calls: Calls,
+    pub(super) node: Arc<Node>,
     /// One permit for each further request that may wait.
     pub(super) waiting: Semaphore,
     /// The senders that have no write in progress, each with its last seq. There are as many as there have been
@@ -69,7 +70,7 @@ struct Sender<'a>(&'a Api, (u64, u64));
 impl Api {
     pub(super) fn new(node: &Arc<Node>) -> Api {
         let (waiting, senders) = (Semaphore::new(wait::WAITING_MAX), Mutex::default());
-        Api { calls: Calls(Arc::clone(node)), waiting, senders }
+        Api { node: Arc::clone(node), waiting, senders }
     }
 
     /// Carries out a write that has no idempotency key.
@@ -79,20 +80,27 @@ impl Api {
         write: Write,
         timeout_ms: u64,
     ) -> Result<(keyed::Reply, u64)> {
-        let (sender, last) = self.senders().pop().unwrap_or_else(|| (rand::random(), 0));
+        let (sender, last) = locked(&self.senders).pop().unwrap_or_else(|| (rand::random(), 0));
         let _busy = Sender(self, (sender, last + 1));
         let command = keyed::Command { key: Key::Numbered { sender, seq: last + 1 }, owner, write };
-        Ok(self.calls.write_keyed(command, timeout_ms).await?)
+        self.write_keyed(command, timeout_ms).await
     }
 
-    fn senders(&self) -> MutexGuard<'_, Vec<(u64, u64)>> {
-        self.senders.lock().expect("no code panics while it holds this lock")
+    /// Carries out a write that has a key in place of a session. Also returns its revision.
+    async fn write_keyed(
+        &self,
+        command: keyed::Command,
+        timeout_ms: u64,
+    ) -> Result<(keyed::Reply, u64)> {
+        let call = grpc::call::Call::new(&self.node).with_timeout(timeout_ms);
+        let (reply, revision) = call.carry_out(None, command.wrap()).await?;
+        Ok((keyed::Reply::unwrap_from(reply)?, revision))
     }
 }
 
 impl Drop for Sender<'_> {
     fn drop(&mut self) {
-        self.0.senders().push(self.1);
+        locked(&self.0.senders).push(self.1);
     }
 }
 
@@ -111,7 +119,7 @@ impl Call {
         let namespace = match (query.name("namespace")?, own) {
             (Some(named), _) => named,
             (None, Some([only])) => only.clone(),
-            (None, _) => grpc::NAMESPACE_DEFAULT.to_owned(),
+            (None, _) => grpc::call::NAMESPACE_DEFAULT.to_owned(),
         };
         let timeout_ms = query.millis("timeout", TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX)?;
         let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
@@ -119,12 +127,12 @@ impl Call {
     }
 
     pub(super) fn node(&self) -> &Node {
-        &self.api.calls.0
+        &self.api.node
     }
 
     /// The check that this call of gRPC would have to pass.
     pub(super) fn rule(&self, name: &'static str, request: &impl Ruled) -> Option<Check> {
-        self.api.calls.demand(name, self.caller.clone(), request, || self.deadline())
+        Check::new(&self.api.node, name, self.caller.clone(), request, || self.deadline())
     }
 
     /// Runs a check, and writes its audit line.
@@ -148,7 +156,7 @@ impl Call {
 
     /// The result of a query of the state.
     pub(super) fn checked<T>(&self, result: std::result::Result<T, Fault>) -> Result<T> {
-        Ok(self.api.calls.checked(result)?)
+        Ok(self.api.node.checked(result)?)
     }
 
     /// Carries out the write that the request asks for, under its idempotency key if it has one.
@@ -158,7 +166,7 @@ impl Call {
             None => self.api.write(owner, write, self.timeout_ms).await?,
             Some(key) => {
                 let command = keyed::Command { key: self.named(key), owner, write };
-                self.api.calls.write_keyed(command, self.timeout_ms).await?
+                self.api.write_keyed(command, self.timeout_ms).await?
             }
         };
         Ok(Written { outcome, revision, has_key: key.is_some(), is_repeat })

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use super::answer::{self, number};
 use super::call::Call;
 use super::error::Result;
-use crate::grpc::access::guard::Guarded;
-use crate::grpc::set_timeout;
+use crate::grpc::header::set_timeout;
+use crate::grpc::services::Services;
 
 /// Needs no quorum.
 pub(super) async fn status(call: Call) -> Result<Response> {
-    let service = Guarded(call.api.calls.clone());
+    let service = Services(call.api.node.clone());
     let health = service.get_health(request(&call, v1::GetHealthRequest {})).await?.into_inner();
     let status = service.status(request(&call, v1::StatusRequest {})).await?.into_inner();
     let (health, header) = (health.health.unwrap_or_default(), status.header.unwrap_or_default());
@@ -50,7 +50,7 @@ pub(super) async fn status(call: Call) -> Result<Response> {
 pub(super) async fn members(call: Call) -> Result<Response> {
     let read = Some(v1::ReadOptions { local: call.query.flag("local")? });
     let request = request(&call, v1::ListMembersRequest { read });
-    let listed = Guarded(call.api.calls.clone()).list_members(request).await?.into_inner();
+    let listed = Services(call.api.node.clone()).list_members(request).await?.into_inner();
     let members = listed.members.iter().map(|member| {
         let role = match (member.leader, member.voter) {
             (true, _) => "leader",

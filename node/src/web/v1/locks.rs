@@ -30,7 +30,7 @@ use crate::runtime::{self, Instant};
 const RENEWALS_PER_TTL: u32 = 3;
 
 /// What a write to a lock did, and its revision.
-type Standing = (LockOutcome, u64);
+type Progress = (LockOutcome, u64);
 
 /// One lock, as a request writes to it.
 #[derive(Clone)]
@@ -83,14 +83,14 @@ pub(super) async fn take(call: Call) -> Result<Response> {
     let requester = Requester { host, pid: 0, label };
     let written =
         call.write(target.write(LockWrite::Take { want, ttl_ms, waits, requester })).await?;
-    let mut standing = target.present(&call, &written, None).await?;
-    if let (LockOutcome::Waiting { lease, .. }, _) = standing {
+    let mut progress = target.present(&call, &written, None).await?;
+    if let (LockOutcome::Waiting { lease, .. }, _) = progress {
         // With a key, the lease stays for a retry, which keeps its place in the queue.
         let mut cleanup = Cleanup((!written.has_key).then(|| (target.clone(), lease)));
-        standing = target.wait(&call, standing, end).await?;
+        progress = target.wait(&call, progress, end).await?;
         cleanup.0 = None;
     }
-    Ok(written.respond(target.answer(standing)))
+    Ok(written.respond(target.answer(progress)))
 }
 
 pub(super) async fn renew(call: Call) -> Result<Response> {
@@ -143,7 +143,7 @@ impl Target {
     }
 
     /// Makes a further write for a request that has a lease already.
-    async fn send(&self, owner: Option<u64>, write: LockWrite) -> Result<Standing> {
+    async fn send(&self, owner: Option<u64>, write: LockWrite) -> Result<Progress> {
         let written = self.api.write(owner, self.write(write), self.timeout_ms).await;
         let (reply, revision) = written.map_err(Error::after_a_write)?;
         Ok((of_lock(reply.outcome)?, revision))
@@ -155,7 +155,7 @@ impl Target {
         call: &Call,
         written: &Written,
         ttl_ms: Option<u64>,
-    ) -> Result<Standing> {
+    ) -> Result<Progress> {
         let outcome = of_lock(written.outcome)?;
         if let LockOutcome::Held { lease, .. } | LockOutcome::Waiting { lease, .. } = outcome
             && written.is_repeat
@@ -166,8 +166,8 @@ impl Target {
     }
 
     /// Keeps a waiter in the queue until it holds the lock, or until `end`.
-    async fn wait(&self, call: &Call, mut standing: Standing, end: Instant) -> Result<Standing> {
-        while let (LockOutcome::Waiting { lease, ttl_ms }, mut revision) = standing {
+    async fn wait(&self, call: &Call, mut progress: Progress, end: Instant) -> Result<Progress> {
+        while let (LockOutcome::Waiting { lease, ttl_ms }, mut revision) = progress {
             let renewal = runtime::now() + Duration::from_millis(ttl_ms) / RENEWALS_PER_TTL;
             let grant = Subject::Grant(&self.name, lease);
             // The next write tells how the lease stands, even if this node cannot watch it.
@@ -177,15 +177,15 @@ impl Target {
                 true => LockWrite::GiveUp { lease },
                 false => LockWrite::Renew { lease, ttl_ms: None },
             };
-            standing = self.send(call.owner(), write).await?;
-            if let (LockOutcome::Taken, Some(stop)) = (standing.0, stop) {
+            progress = self.send(call.owner(), write).await?;
+            if let (LockOutcome::Taken, Some(stop)) = (progress.0, stop) {
                 return Err(stop);
             }
         }
-        Ok(standing)
+        Ok(progress)
     }
 
-    fn answer(&self, (outcome, revision): Standing) -> Result<Response> {
+    fn answer(&self, (outcome, revision): Progress) -> Result<Response> {
         let name = &self.name;
         let conflict =
             |names, cause, help| Err(Error::new(StatusCode::CONFLICT, names, cause, help));

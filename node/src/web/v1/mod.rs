@@ -97,7 +97,7 @@ async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Respon
     };
     link.stay_until(runtime::now() + IDLE_MAX);
     let mut response = answer.unwrap_or_else(|error| {
-        error.count(&api.calls.0.counters);
+        error.count(&api.node.counters);
         error.into_response()
     });
     response.extensions_mut().insert(StaysOpen);

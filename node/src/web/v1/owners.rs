@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 use super::answer::{self, Page, number};
 use super::call::Call;
 use super::error::{Error, Result};
-use super::query::{self, Query};
+use super::query::Query;
 use super::wait::{self, Subject};
+use crate::monitoring::words::millis;
 
 pub(super) async fn masters(call: Call) -> Result<Response> {
     let (name, page) = (call.query.name("name")?, Page::of(&call.query)?);
@@ -53,7 +54,7 @@ pub(super) async fn changesources(call: Call) -> Result<Response> {
 pub(super) async fn holder(mut call: Call) -> Result<Response> {
     if call.query.text("timeout").is_none() {
         // A balancer should hear the cause before its own time-out.
-        call.timeout_ms = query::millis_of(call.node().reads.round_max());
+        call.timeout_ms = millis(call.node().reads.round_max());
     }
     let (query, fence) = (&call.query, call.query.any_number("fence")?);
     let is = |name: &str, text: &str| query.text(name).is_none_or(|wanted| wanted == text);

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use holdfast_machine::grouped;
 use holdfast_machine::limits::NAME_BYTES_MAX;
@@ -119,10 +118,6 @@ pub(super) fn checked_name(what: &str, text: &str) -> Result<String> {
 
 pub(super) fn missing(name: &str, example: &str) -> Error {
     Error::bad_request(format!("{name} is missing"), format!("add {name}={example} to the query"))
-}
-
-pub(super) fn millis_of(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A number without a sign.

@@ -16,9 +16,10 @@ use super::answer::REVISION;
 use super::call::Call;
 use super::error::{Error, Result};
 use super::object::ObjectName;
-use super::query::{Query, millis_of};
-use crate::grpc::OUT_OF_TOUCH_MAX;
+use super::query::Query;
 use crate::grpc::access::guard::Check;
+use crate::grpc::services::watch::OUT_OF_TOUCH_MAX;
+use crate::monitoring::words::millis;
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::watch::{Step, Watch};
 use crate::runtime::{self, Instant};
@@ -95,7 +96,7 @@ pub(super) async fn view(
 
 /// The parameter `wait`.
 pub(super) fn duration(query: &Query) -> Result<Option<Duration>> {
-    Ok(query.millis("wait", 0..=millis_of(WAIT_MAX))?.map(Duration::from_millis))
+    Ok(query.millis("wait", 0..=millis(WAIT_MAX))?.map(Duration::from_millis))
 }
 
 /// A place among the waiting requests.

@@ -7,19 +7,22 @@ mod calls;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use holdfast_machine::{State, trust};
+use tokio::sync::Semaphore;
 
 pub(crate) use calls::CALLS_MAX;
 
 use crate::raft::roster::Roster;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 use crate::security::tokens;
 
+/// Most watches on one connection.
+pub(crate) const WATCHES_MAX: usize = 1024;
 /// How long a connection to a secured node stays open before its caller has proved who it is.
 const STRANGER_MAX: Duration = Duration::from_secs(10);
 
@@ -28,6 +31,8 @@ pub(crate) struct Link {
     pub(crate) remote: SocketAddr,
     pub(super) proof: Proof,
     pub(super) calls: calls::Calls,
+    /// One permit for each further watch.
+    pub(crate) watches: Arc<Semaphore>,
     since: Instant,
     /// When it ends unless it speaks HTTP/2; `None` until a request has set that.
     until: Mutex<Option<Instant>>,
@@ -125,7 +130,9 @@ pub(crate) struct Links(Arc<Mutex<Vec<Weak<Link>>>>);
 impl Links {
     pub(crate) fn open(&self, remote: SocketAddr, proof: Proof) -> Arc<Link> {
         let ((calls, until, passes, is_cut, task), since) = (Default::default(), runtime::now());
-        let link = Arc::new(Link { remote, proof, calls, since, until, passes, is_cut, task });
+        let watches = Arc::new(Semaphore::new(WATCHES_MAX));
+        let link =
+            Arc::new(Link { remote, proof, calls, watches, since, until, passes, is_cut, task });
         let mut links = locked(&self.0);
         if links.len() == links.capacity() {
             links.retain(|link| link.strong_count() > 0);
@@ -151,8 +158,4 @@ impl Links {
 /// The connection that a request came on.
 pub(crate) fn of(request: &axum::extract::Request) -> Arc<Link> {
     Arc::clone(request.extensions().get().expect("every accepted connection has a link"))
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }

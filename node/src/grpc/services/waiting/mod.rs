@@ -23,9 +23,9 @@ use tonic::{Code, Status};
 use crate::grpc::access::caller;
 use crate::grpc::access::link::Link;
 use crate::grpc::header::is_grpc;
-use crate::grpc::peer::gate::{Gate, locked};
+use crate::grpc::peer::gate::Gate;
 use crate::grpc::status::to_stranger;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, locked};
 use crate::security::audit;
 use crate::store::{DataDir, Identity};
 

@@ -12,9 +12,9 @@ use holdfast_proto::v1::{InitRequest, InitResponse, InitStep};
 use tonic::{Code, Status};
 
 use super::{STARTING, Waiting, unavailable};
-use crate::grpc::peer::gate::{LISTEN, locked};
+use crate::grpc::peer::gate::LISTEN;
 use crate::grpc::status::to_stranger;
-use crate::runtime;
+use crate::runtime::{self, locked};
 use crate::security::audit;
 use crate::store::{DirError, Identity};
 

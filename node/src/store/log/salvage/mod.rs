@@ -27,9 +27,8 @@ use super::files::{file_path, numbers};
 use super::frame::{ALIGNED_TO, HEADER_BYTES, Header, Kind, Record, Spot, frame_bytes};
 use super::summary::Summary;
 use super::tip::{Tip, last_synced};
-use crate::store::dir::data_dir::LogFormat;
-use crate::store::dir::record;
-use crate::store::{DataDir, Fault, StoreError};
+use crate::store::dir::layout::LogFormat;
+use crate::store::{DataDir, Fault, StoreError, sync};
 
 /// What can be read of a damaged log, from one index on.
 #[derive(Debug, Default)]
@@ -221,7 +220,7 @@ fn replace(path: &Path, records: &[Record], fault: Fault) -> Result<(), StoreErr
         tip.sync()?;
         drop(tip);
         rustix::fs::renameat_with(CWD, &new, CWD, path, RenameFlags::EXCHANGE)?;
-        record::sync_parent(path)?;
+        sync::parent(path)?;
         fs::remove_dir_all(new)
     };
     replace().map_err(StoreError::io("repair", path))

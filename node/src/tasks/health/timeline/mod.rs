@@ -10,14 +10,14 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_proto::peer::{Event, EventList};
+use holdfast_proto::peer::{Event, EventList, EventsRequest, EventsResponse};
 use openraft::async_runtime::WatchReceiver as _;
 use prost::Message as _;
 
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
-use crate::runtime;
+use crate::runtime::{self, locked};
 use observer::{Observer, Sight};
 
 /// The pause between two looks, exchanges or writes. It bounds what a flood of events costs.
@@ -38,6 +38,12 @@ impl Node {
     pub(crate) fn recent_events(&self) -> Vec<Event> {
         self.applied.events.all().0
     }
+
+    /// Answers `Peer.Events`: merges the caller's events with those of this node.
+    pub(crate) fn events_for_peer(&self, request: EventsRequest) -> EventsResponse {
+        self.applied.events.merge(request.events);
+        EventsResponse { events: self.recent_events() }
+    }
 }
 
 impl Timeline {
@@ -56,7 +62,7 @@ impl Timeline {
 
     /// Writes the events unless the file has them. Blocks for the disk.
     pub(crate) fn store(&self) {
-        let mut stored = self.stored.lock().expect("no code panics while it holds this lock");
+        let mut stored = locked(&self.stored);
         let (events, version) = self.node.applied.events.all();
         if std::mem::replace(&mut *stored, version) == version {
             return;
@@ -120,7 +126,7 @@ async fn exchange(node: Arc<Node>) {
     let (events, distances) = (&node.applied.events, &node.peers.roster().distances);
     let mut told = BTreeMap::new();
     loop {
-        let (version, mut members) = (events.version(), node.other_members());
+        let (version, mut members) = (events.version(), node.peers.roster().others());
         told.retain(|id, _| members.contains(id));
         // The survey finds out when a member is back.
         let is_failing = |id| distances.link(id).is_some_and(|link| link.failed_at.is_some());

@@ -11,9 +11,9 @@ use holdfast_proto::peer::{Election, Event, Presence};
 use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, Verdict};
 
 use crate::monitoring::events::Events;
+use crate::monitoring::words::millis;
 use crate::runtime::Instant;
 use crate::tasks::health::changes::LASTING;
-use crate::tasks::health::millis;
 
 /// How far the time of an event may be off. After a longer gap between two looks, the process was paused.
 const GAP_MAX: Duration = Duration::from_secs(3);

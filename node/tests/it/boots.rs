@@ -1,13 +1,14 @@
-//! What a directory remembers of its own life and of those of other nodes, over restarts.
+//! What a directory remembers across restarts: its own boots, and those of other nodes.
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 
 use holdfast_node::store::{DataDir, HeardOf};
 
+use super::open_dir;
+
 fn open(path: &Path) -> DataDir {
-    DataDir::open(path, Arc::new(|_: &str| {})).expect("open")
+    open_dir(path).expect("open")
 }
 
 #[test]
@@ -67,13 +68,13 @@ fn damaged_records_are_refused() {
         let file = temp.path().join(name);
         let text = fs::read_to_string(&file).expect("read");
         fs::write(&file, text.replace('1', "2")).expect("write");
-        let error = DataDir::open(temp.path(), Arc::new(|_: &str| {})).expect_err("refused");
+        let error = open_dir(temp.path()).expect_err("refused");
         assert_eq!(error.code(), "bad-identity", "{error}");
     }
 }
 
 #[test]
-fn a_deleted_heard_is_noticed_until_the_next_life_begins() {
+fn a_deleted_heard_is_noticed_until_the_next_boot() {
     let temp = tempfile::tempdir().expect("a directory");
     assert!(!open(temp.path()).has_lost_heard());
     open(temp.path()).begin_life().expect("begin");

@@ -1,0 +1,207 @@
+//! One call of a client, and the steps that all services share: its deadline, its reads and its writes.
+
+use std::sync::Arc;
+
+use holdfast_machine::{Command, Origin, Reply, Request, Response, State, fenced, level, trust};
+use holdfast_proto::v1;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use super::access::caller::Caller;
+use super::access::link::Link;
+use super::connector::{ConnectorCommand, ConnectorReply};
+use super::header;
+use crate::request::node::Node;
+use crate::runtime::Instant;
+
+/// The namespace of a call that names none.
+pub(crate) const NAMESPACE_DEFAULT: &str = "default";
+/// Largest response of a call in a pipeline, in bytes. Several of the longest values fit.
+const PIPED_RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
+/// The first field of every response.
+pub(crate) type Header = Option<v1::ResponseHeader>;
+
+/// Everything about a call except its request.
+pub(crate) struct Call {
+    pub(crate) node: Arc<Node>,
+    pub(super) metadata: MetadataMap,
+    /// `None` if the node was not secured when the call arrived.
+    pub(super) caller: Option<Arc<Caller>>,
+    /// The connection, if the call arrived as an HTTP/2 request.
+    pub(super) link: Option<Arc<Link>>,
+    /// Whether the call arrived inside a pipeline.
+    pub(super) is_piped: bool,
+}
+
+impl Call {
+    /// A call without a caller, with the default time-out.
+    pub(crate) fn new(node: &Arc<Node>) -> Call {
+        let (node, metadata) = (Arc::clone(node), MetadataMap::new());
+        Call { node, metadata, caller: None, link: None, is_piped: false }
+    }
+
+    /// Splits a gRPC request into its call and its message.
+    pub(crate) fn of<Q>(node: &Arc<Node>, request: tonic::Request<Q>) -> (Call, Q) {
+        let (metadata, mut extensions, message) = request.into_parts();
+        let (caller, link) = (extensions.remove(), extensions.remove());
+        (Call { node: Arc::clone(node), metadata, caller, link, is_piped: false }, message)
+    }
+
+    pub(crate) fn with_timeout(mut self, timeout_ms: u64) -> Call {
+        header::set_timeout(&mut self.metadata, timeout_ms);
+        self
+    }
+
+    /// The deadline of a step that starts now.
+    pub(super) fn deadline(&self) -> Instant {
+        header::deadline(&self.metadata)
+    }
+
+    /// The header of a response that was read from `state`.
+    pub(super) fn header(&self, state: &State) -> Header {
+        Some(self.node.header_of(state))
+    }
+
+    /// The header of a response at the revision that this node has applied.
+    pub(super) fn header_now(&self) -> Header {
+        self.header(&self.node.applied.state())
+    }
+
+    /// The state that a read may see.
+    pub(super) async fn read(&self, options: Option<v1::ReadOptions>) -> Result<State> {
+        let read = self.node.read(options.unwrap_or_default().local, self.deadline()).await;
+        read.map_err(|failed| self.node.read_failed(failed))
+    }
+
+    /// Carries out a command in the session that `context` names.
+    pub(super) async fn write<C: ConnectorCommand>(
+        &self,
+        context: Option<v1::WriteContext>,
+        command: C,
+    ) -> Result<(C::Reply, Header)> {
+        let origin = self.origin(context)?;
+        self.typed(self.carry_out(Some(origin), command.wrap()).await?)
+    }
+
+    /// Carries out a command that needs no session.
+    pub(super) async fn write_without_session<C: ConnectorCommand>(
+        &self,
+        command: C,
+    ) -> Result<(C::Reply, Header)> {
+        self.typed(self.carry_out(None, command.wrap()).await?)
+    }
+
+    /// Carries out a write under the lock that its fence names, if it names one.
+    pub(super) async fn write_fenced<R: ConnectorReply>(
+        &self,
+        context: Option<v1::WriteContext>,
+        fence: Option<v1::Fence>,
+        write: fenced::Write,
+    ) -> Result<(R, Header)> {
+        let command = match (fence.filter(|fence| !fence.lock.is_empty()), write) {
+            (None, fenced::Write::State(command)) => Command::State(command),
+            (None, fenced::Write::Stm(command)) => Command::Stm(command),
+            (Some(fence), _) if fence.changesource_id != 0 => {
+                let message = "fence names a lock and a change source; name only one of them";
+                return Err(self.node.bad_request(message));
+            }
+            (Some(v1::Fence { lock, token, .. }), write) => {
+                Command::Fenced(fenced::Command { lock, token, write })
+            }
+        };
+        let (reply, revision) = self.carry_out(Some(self.origin(context)?), command).await?;
+        let Reply::Fenced(reply) = reply else {
+            return self.typed((reply, revision));
+        };
+        let reply = match reply {
+            fenced::Reply::State(reply) => Reply::State(reply),
+            fenced::Reply::Stm(reply) => Reply::Stm(reply),
+        };
+        self.typed((reply, revision))
+    }
+
+    /// Changes the CA, a credential, an invitation or the seed. A denial is an error.
+    pub(crate) async fn change_trust(&self, command: trust::Command) -> Result<Header> {
+        let (reply, header) = self.write_without_session(command).await?;
+        reply.map(|()| header).map_err(|denial| self.node.denied(&denial))
+    }
+
+    /// Carries out any command. Returns its reply and its revision.
+    pub(crate) async fn carry_out(
+        &self,
+        origin: Option<Origin>,
+        command: Command,
+    ) -> Result<(Reply, u64)> {
+        let (request, deadline) = (Request { origin, command }, self.deadline());
+        self.check_level(request.level()).await?;
+        submit(&self.node, request, deadline).await
+    }
+
+    /// Refuses a call that nodes of an older release could not carry out, while there may be some.
+    pub(super) async fn check_level(&self, level: u32) -> Result<()> {
+        // This node may only be behind.
+        if level == level::FIRST
+            || self.node.applied.state().header().level >= level
+            || self.read(None).await?.header().level >= level
+        {
+            return Ok(());
+        }
+        Err(self.node.upgrade_pending())
+    }
+
+    /// Refuses a response that is too large for a pipeline. A short request can ask for many large values, so
+    /// their service checks this before it copies them.
+    pub(super) fn check_response(&self, bytes: usize) -> Result<()> {
+        if self.is_piped { check_piped_response(bytes) } else { Ok(()) }
+    }
+
+    fn typed<R: ConnectorReply>(&self, (reply, revision): (Reply, u64)) -> Result<(R, Header)> {
+        Ok((R::unwrap_from(reply)?, Some(self.node.header(revision))))
+    }
+
+    fn origin(&self, context: Option<v1::WriteContext>) -> Result<Origin> {
+        let v1::WriteContext { session_id: session, seq, first_incomplete, resent } =
+            context.unwrap_or_default();
+        let help = "open a session with Cluster.OpenSession and number its writes from 1";
+        let message = match (session, seq) {
+            (0, _) => format!("context.session_id is missing: {help}"),
+            (_, 0) => format!("context.seq is missing: {help}"),
+            _ if first_incomplete > seq => format!(
+                "context.first_incomplete is {first_incomplete}; it cannot be above context.seq, which is {seq}"
+            ),
+            _ => {
+                return Ok(Origin { session, seq, first_incomplete, resent });
+            }
+        };
+        Err(self.node.bad_request(message))
+    }
+}
+
+/// Writes a request without a check of its level. Returns its reply and its revision.
+pub(super) async fn submit(
+    node: &Node,
+    request: Request,
+    deadline: Instant,
+) -> Result<(Reply, u64)> {
+    let written = node.write(request, deadline).await;
+    let Response { revision, outcome } = written.map_err(|failed| node.write_failed(failed))?;
+    Ok((outcome.map_err(|refusal| node.refused(&refusal, revision))?, revision))
+}
+
+pub(super) fn check_piped_response(bytes: usize) -> Result<()> {
+    let message = "the response is too large for a pipeline; make this call on its own";
+    let fits = bytes <= PIPED_RESPONSE_BYTES_MAX;
+    fits.then_some(()).ok_or_else(|| Status::resource_exhausted(message))
+}
+
+/// The namespace that a request means by `name`.
+pub(super) fn namespace(name: String) -> String {
+    if name.is_empty() { NAMESPACE_DEFAULT.to_owned() } else { name }
+}
+
+/// The value of a numeric field in which 0 asks for the default.
+pub(super) fn or_default(asked: u64, default: u64) -> u64 {
+    if asked == 0 { default } else { asked }
+}

@@ -1,0 +1,59 @@
+//! Pairs each connector's command with its reply, so that a service handles only the types of its connector.
+
+use holdfast_machine::{
+    Command, Reply, backups, changesources, creators, import, keyed, locks, masters, objects,
+    sessions, stm, trust, values,
+};
+use tonic::Status;
+
+/// The `Command` of one connector.
+pub(crate) trait ConnectorCommand {
+    type Reply: ConnectorReply;
+
+    fn wrap(self) -> Command;
+}
+
+/// The `Reply` of one connector.
+pub(crate) trait ConnectorReply: Sized {
+    fn wrap(self) -> Reply;
+
+    /// Fails for the reply of another connector.
+    fn unwrap_from(reply: Reply) -> Result<Self, Status>;
+}
+
+/// The status for a reply that does not fit the command.
+pub(super) fn unexpected(reply: impl ConnectorReply) -> Status {
+    mismatch(&reply.wrap())
+}
+
+fn mismatch(reply: &Reply) -> Status {
+    Status::internal(format!("the state machine gave an unexpected answer: {reply:?}"))
+}
+
+macro_rules! connectors {
+    ($($variant:ident($module:ident),)*) => {$(
+        impl ConnectorCommand for $module::Command {
+            type Reply = $module::Reply;
+
+            fn wrap(self) -> Command {
+                Command::$variant(self)
+            }
+        }
+
+        impl ConnectorReply for $module::Reply {
+            fn wrap(self) -> Reply {
+                Reply::$variant(self)
+            }
+
+            fn unwrap_from(reply: Reply) -> Result<Self, Status> {
+                if let Reply::$variant(reply) = reply { Ok(reply) } else { Err(mismatch(&reply)) }
+            }
+        }
+    )*};
+}
+
+connectors! {
+    Session(sessions), State(values), Masters(masters), ChangeSources(changesources),
+    Creators(creators), Import(import), Objects(objects), Stm(stm), Locks(locks),
+    Backups(backups), Trust(trust), Keyed(keyed),
+}

@@ -1,0 +1,43 @@
+//! Forwards a call that only the leader can carry out, such as a change of the members, to its client port.
+
+use tonic::Request;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
+
+use super::call::{Call, Result};
+use crate::raft::network::Expected;
+use crate::raft::types::Member;
+use crate::request::leadership::Leader;
+use crate::tasks::members;
+
+/// Marks a call that another node has forwarded. It is not forwarded again.
+const FORWARDED: &str = "holdfast-forwarded";
+
+impl Call {
+    /// The leader, if it is another node and this call was not forwarded already.
+    pub(super) fn leader_elsewhere(&self) -> Option<Member> {
+        let Leader::Other(id) = self.node.lead.borrow().leader else {
+            return None;
+        };
+        if self.metadata.contains_key(FORWARDED) {
+            None
+        } else {
+            self.node.peers.roster().member(id)
+        }
+    }
+
+    /// Connects to the leader's client port.
+    pub(super) async fn dial(&self, leader: &Member) -> Result<Channel> {
+        let (peers, endpoint) = (&self.node.peers, &leader.client_endpoint);
+        peers.dialer().client(endpoint, Expected::Member(peers.roster())).await.map_err(|error| {
+            let message = format!("reach the leader at {endpoint}: {error}");
+            self.node.change_refused(&members::Refused::Failed(message))
+        })
+    }
+
+    /// The request for the leader. It carries the caller's token.
+    pub(super) fn forwarded<Q>(mut self, message: Q) -> Request<Q> {
+        self.metadata.insert(FORWARDED, MetadataValue::from_static("1"));
+        Request::from_parts(self.metadata, Default::default(), message)
+    }
+}

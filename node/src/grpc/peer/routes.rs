@@ -1,0 +1,18 @@
+//! The peer service on a real port, behind the check of the caller's key.
+
+use axum::middleware::{from_fn_with_state, map_response};
+use axum::response::Response;
+use tonic::service::Routes;
+
+use super::gate::Gate;
+use super::service;
+use crate::grpc::access;
+
+/// All calls that other nodes may make. Each answer names this node.
+pub(crate) fn peer_routes(gate: &Gate) -> Routes {
+    let router = Routes::new(service::new(gate)).into_axum_router();
+    let members_only = from_fn_with_state(gate.clone(), access::peers::check);
+    let gate = gate.clone();
+    let sign = map_response(move |response: Response| std::future::ready(gate.sign(response)));
+    Routes::from(router.layer(sign).layer(members_only))
+}

@@ -1,0 +1,46 @@
+//! The gRPC routes of the client port, and the checks around them.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::middleware::{self, Next};
+use axum::response::Response;
+use holdfast_proto::v1;
+use tonic::service::Routes;
+
+use super::access::own_cluster;
+use super::screen;
+use super::services::{Services, health, reflection};
+use crate::request::node::Node;
+
+/// Everything that clients may call.
+pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
+    screen::prepare();
+    let services = || Services(Arc::clone(node));
+    let stm = v1::stm_server::StmServer::new(services());
+    let routes = reflection::add_to(Routes::new(health::service(node)))
+        .add_service(v1::state_server::StateServer::new(services()))
+        .add_service(v1::masters_server::MastersServer::new(services()))
+        .add_service(v1::change_sources_server::ChangeSourcesServer::new(services()))
+        .add_service(v1::locks_server::LocksServer::new(services()))
+        .add_service(v1::backups_server::BackupsServer::new(services()))
+        .add_service(v1::cluster_server::ClusterServer::new(services()))
+        .add_service(v1::objects_server::ObjectsServer::new(services()))
+        .add_service(stm.max_decoding_message_size(screen::STM_BYTES_MAX))
+        .add_service(v1::pipeline_server::PipelineServer::new(services()))
+        .add_service(v1::watch_server::WatchServer::new(services()))
+        .add_service(v1::seeds_server::SeedsServer::new(services()))
+        .add_service(v1::trust_server::TrustServer::new(services()))
+        .prepare();
+    let check = middleware::from_fn_with_state(Arc::clone(node), check);
+    Routes::from(routes.into_axum_router().layer(check))
+}
+
+/// The checks around all services, before any of them reads a request.
+async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
+    let own = own_cluster::check(&node, request.headers());
+    match own.and_then(|()| screen::client_call(node, request)) {
+        Ok(request) => next.run(request).await,
+        Err(status) => status.into_http(),
+    }
+}

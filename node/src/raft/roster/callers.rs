@@ -1,0 +1,118 @@
+//! Decides whether this node accepts a call from another node.
+
+use super::memory::{Start, forgotten};
+use super::{Roster, Trust};
+
+/// What a call between nodes asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Asks {
+    /// To stand for election.
+    Stand,
+    /// A vote.
+    Vote,
+    /// To store entries or a state.
+    Store,
+    /// Anything that promises nothing.
+    Other,
+}
+
+/// Who calls, and whom it means.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) cluster_id: String,
+    pub(crate) node_id: u64,
+    pub(crate) incarnation: u64,
+    /// Its number is 0 from a node in doubt, and in releases that do not count their starts.
+    pub(crate) start: Start,
+    /// Node and incarnation; none from releases that name no target.
+    pub(crate) to: Option<(u64, u64)>,
+}
+
+/// Why a caller is sent away. The first word is stable.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unwelcome {
+    #[error("foreign-cluster: n{node} belongs to cluster {ours}, the caller to {theirs:?}")]
+    OtherCluster { node: u64, ours: String, theirs: String },
+    #[error("other-node: this is n{own}, but the call is for n{meant}")]
+    NotMeant { own: u64, meant: u64 },
+    #[error("other-node: the call is for another data directory of n{own}")]
+    OtherIncarnation { own: u64 },
+    #[error(
+        "old-release: the call does not name its target node; this cluster needs a newer release"
+    )]
+    NoTarget,
+    #[error(
+        "in-doubt: n{0} runs on a moved directory and does not vote until the others have a leader"
+    )]
+    InDoubt(u64),
+    #[error("removed: n{0} is not a member of this cluster; join it again with an empty directory")]
+    NotMember(u64),
+    #[error(
+        "wiped-directory: n{node} was set up with incarnation {known:016x}, but the caller has \
+         {found:016x}; remove n{node} and join again with an empty directory"
+    )]
+    OtherDirectory { node: u64, known: u64, found: u64 },
+    #[error("outdated-directory: n{node} has lost data: {what}")]
+    Forgetful { node: u64, what: String },
+    #[error(
+        "copied-directory: n{node} is alive at {endpoint}; the caller runs on a copy of its \
+         directory and must stop"
+    )]
+    Copy { node: u64, endpoint: String },
+}
+
+impl Roster {
+    /// Whether a call is for this node, and from a member; `leads` if this node leads, and so knows
+    /// them all.
+    pub(crate) fn admit(&self, caller: &Caller, asks: Asks, leads: bool) -> Result<(), Unwelcome> {
+        let own = self.own.node_id;
+        let is_allowed = match asks {
+            Asks::Stand => self.is_trusted(),
+            Asks::Vote => !self.is_in_doubt(),
+            Asks::Store => self.trust() != Trust::None,
+            Asks::Other => true,
+        };
+        if !is_allowed {
+            return Err(Unwelcome::InDoubt(own));
+        }
+        match caller.to {
+            Some((meant, _)) if meant != own => Err(Unwelcome::NotMeant { own, meant }),
+            Some((_, incarnation)) if incarnation != self.own.incarnation => {
+                Err(Unwelcome::OtherIncarnation { own })
+            }
+            Some(_) => self.admit_member(caller, leads),
+            None => match self.admit_member(caller, leads) {
+                Ok(()) if self.is_strict() => Err(Unwelcome::NoTarget),
+                admitted => admitted,
+            },
+        }
+    }
+
+    /// Whether a call is from this node's cluster.
+    pub(crate) fn admit_cluster(&self, theirs: &str) -> Result<(), Unwelcome> {
+        let (node, ours) = (self.own.node_id, self.own.cluster_id.clone());
+        match ours == theirs {
+            true => Ok(()),
+            false => Err(Unwelcome::OtherCluster { node, ours, theirs: theirs.to_owned() }),
+        }
+    }
+
+    /// Whether a call is from a member, whomever it is for.
+    pub(crate) fn admit_member(&self, caller: &Caller, leads: bool) -> Result<(), Unwelcome> {
+        self.admit_cluster(&caller.cluster_id)?;
+        let node = caller.node_id;
+        let Some(member) = self.member(node) else {
+            // A node that is behind may not know a newer member.
+            return if leads { Err(Unwelcome::NotMember(node)) } else { Ok(()) };
+        };
+        let (known, found) = (member.incarnation, caller.incarnation);
+        if known != found {
+            return Err(Unwelcome::OtherDirectory { node, known, found });
+        }
+        let heard = self.heard(node).filter(|_| caller.start.starts > 0);
+        match heard.and_then(|heard| forgotten(caller.start, None, &heard)) {
+            Some(what) => Err(Unwelcome::Forgetful { node, what }),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Replaces `raft::network::dial`: carries the HTTP requests of the real peer client to the real peer service.
+//!
+//! A connection leads to one process and breaks when that process ends. If several machines share an address, a
+//! proxy hands each call to any of them. The frames of a stream arrive in order, each after its own delay.
+
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::http::{Request, Response};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use http_body_util::{BodyStream, StreamBody};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+use tonic::body::Body;
+use tower::Service;
+
+use super::network::Failure;
+use super::stubs::Security;
+use super::world::{Process, World};
+use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::runtime::{self, Host};
+
+/// The time that each byte adds to a frame of a stream, so that a snapshot takes a while: 20 MB/s.
+const BYTE_TIME: Duration = Duration::from_nanos(50);
+
+/// A frame of an HTTP body, or the error that ends the body.
+type Frame = <BodyStream<Body> as Stream>::Item;
+
+/// Opens connections from one machine.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    pub(crate) security: Arc<Security>,
+    pub(super) world: Arc<World>,
+    pub(super) machine: u64,
+}
+
+/// An open connection.
+#[derive(Clone)]
+pub(crate) struct Channel {
+    dialer: Dialer,
+    endpoint: Arc<str>,
+    /// The process that accepted the connection.
+    server: Arc<Host>,
+}
+
+impl Dialer {
+    /// Connects to a peer port. There is no TLS, so the other end proves no key.
+    pub(crate) async fn peer(
+        &self,
+        endpoint: &str,
+        step: Duration,
+    ) -> io::Result<(Channel, Option<String>)> {
+        let Dialer { world, machine: from, .. } = self;
+        let connect = async {
+            let to = world.resolve(endpoint).await?.machine;
+            let accept = |process: &Process| Some(std::future::ready(Arc::clone(&process.host)));
+            Ok::<_, Failure>((to, world.exchange(*from, to, "connect", accept).await?))
+        };
+        let connected = runtime::until(runtime::now() + step, connect).await;
+        let (to, server) = connected.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)?;
+        // The time of a TLS handshake. The other two round trips are TCP's and `Hello`.
+        runtime::sleep(world.links.round_trip(*from, to) * (DIAL_TRIPS - 2)).await;
+        Ok((Channel { dialer: self.clone(), endpoint: endpoint.into(), server }, None))
+    }
+}
+
+impl Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = Failure;
+    type Future = BoxFuture<'static, Result<Response<Body>, Failure>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        self.clone().send(request).boxed()
+    }
+}
+
+impl Channel {
+    async fn send(self, request: Request<Body>) -> Result<Response<Body>, Failure> {
+        let Channel { dialer: Dialer { world, machine: from, .. }, endpoint, server } = self;
+        let listener = world.resolve(&endpoint).await?;
+        let to = listener.machine;
+        let method: Arc<str> = request.uri().path().rsplit('/').next().unwrap_or_default().into();
+        let request = request.map(|body| carry(body, &world, from, to, &method));
+        let (network, kind) = (Arc::clone(&world), Arc::clone(&method));
+        let accept = move |process: &Process| {
+            let is_connected = listener.is_shared || Arc::ptr_eq(&process.host, &server);
+            let Process { gate, mut service, .. } = process.clone();
+            is_connected.then_some(async move {
+                let Ok(response) = service.call(request).await;
+                gate.sign(response).map(|body| carry(body, &network, to, from, &kind))
+            })
+        };
+        let response = world.exchange(from, to, &method, accept).await?;
+        if let Some(status) = Status::from_header_map(response.headers()) {
+            world.note(format_args!("n{from} is refused by n{to}: {}", status.message()));
+        }
+        Ok(response)
+    }
+}
+
+/// Sends a body from the current process, and returns the body that the receiver reads.
+///
+/// The frames that are ready now travel with the headers, so a unary call is one message in each direction.
+fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) -> Body {
+    let (mut frames, (arrive, arrived)) = (BodyStream::new(body), mpsc::unbounded_channel());
+    let received = Body::new(StreamBody::new(UnboundedReceiverStream::new(arrived)));
+    while let Some(frame) = frames.next().now_or_never() {
+        let Some(frame) = frame else { return received };
+        arrive.send(frame).expect("the receiver is in scope");
+    }
+    // As in hyper, a task of the sending process reads the body. `None` marks its regular end.
+    let (send, mut in_flight) = mpsc::unbounded_channel();
+    runtime::spawn(async move {
+        let mut frames = frames.map(Some).chain(stream::iter([None]));
+        while let Some(frame) = frames.next().await
+            && send.send((runtime::since_start() + transfer_time(&frame), frame)).is_ok()
+        {}
+    });
+    let (world, kind) = (Arc::clone(world), Arc::clone(kind));
+    runtime::spawn_outside(async move {
+        let lost = || Some(Err(Status::unavailable(Failure::Lost.to_string())));
+        loop {
+            // The kernel resets the connections of a process that has died.
+            let (sent, frame) =
+                in_flight.recv().await.unwrap_or_else(|| (runtime::since_start(), lost()));
+            let crossed = world.cross(from, to, &kind, sent).await;
+            let Some(frame) = crossed.map_or_else(|_| lost(), |()| frame) else { return };
+            let is_last = frame.is_err();
+            if arrive.send(frame).is_err() || is_last {
+                return;
+            }
+        }
+    });
+    received
+}
+
+fn transfer_time(frame: &Option<Frame>) -> Duration {
+    let data = frame.iter().flatten().find_map(|frame| frame.data_ref());
+    BYTE_TIME * data.map_or(0, |data| u32::try_from(data.len()).unwrap_or(u32::MAX))
+}

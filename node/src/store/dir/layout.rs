@@ -1,0 +1,136 @@
+//! CURRENT: which log and which generation of the state are in use.
+//!
+//! Invariant: a database counts only once CURRENT names it. Any other one is unfinished or retired.
+
+use std::path::Path;
+use std::{fs, io};
+
+use super::error::{DirError, bad, unwritable};
+use super::record::{Record, RecordError};
+use crate::store::sync;
+
+/// The newest format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
+const FORMAT: u32 = 3;
+/// The format of CURRENT while nothing is stored, so that any release can use the directory.
+const FIRST_FORMAT: u32 = 1;
+pub(super) const CURRENT: &str = "CURRENT";
+pub(super) const LOG: &str = "raft-log";
+pub(super) const OLD_LOG: &str = "log";
+pub(super) const STATE_PREFIX: &str = "state-";
+/// Small files that were being written.
+const UNFINISHED: [&str; 5] = ["IDENTITY.new", "TRUST.new", "CURRENT.new", "LIFE.new", "HEARD.new"];
+
+/// What CURRENT says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Layout {
+    /// Which log was made; it must be there.
+    pub(crate) log: LogFormat,
+    /// The generation of the state in use; zero if none was made yet.
+    pub(crate) generation: u64,
+    /// Whether an older release wrote the stores (see `legacy`).
+    pub(crate) is_legacy: bool,
+}
+
+/// What the log is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogFormat {
+    /// None was made yet.
+    None,
+    /// A sled database, as the first release makes it.
+    Sled,
+    /// Files of ours.
+    Files,
+}
+
+impl LogFormat {
+    const NAMES: [(Self, &str); 3] =
+        [(Self::None, "no"), (Self::Sled, "yes"), (Self::Files, "files")];
+
+    /// As CURRENT spells it.
+    fn name(self) -> &'static str {
+        Self::NAMES.iter().find(|(format, _)| *format == self).expect("all are listed").1
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        Self::NAMES.iter().find(|(_, known)| *known == name).map(|(format, _)| *format)
+    }
+}
+
+impl Layout {
+    /// Whether no node has kept anything here.
+    pub(super) fn is_empty(self) -> bool {
+        self.log == LogFormat::None && self.generation == 0
+    }
+}
+
+pub(super) fn read(file: &Path) -> Result<Option<Layout>, DirError> {
+    let Some(record) = Record::read_up_to(file, "current", FORMAT)? else { return Ok(None) };
+    let parse = || -> Result<Layout, RecordError> {
+        let log = LogFormat::parse(record.text("log")?).ok_or(RecordError::Field("log"))?;
+        let layout = Layout { log, generation: record.number("state")?, is_legacy: false };
+        Ok(Layout { is_legacy: record.version < FORMAT && !layout.is_empty(), ..layout })
+    };
+    parse().map(Some).map_err(bad(file))
+}
+
+pub(super) fn write(path: &Path, layout: Layout) -> io::Result<()> {
+    let format = if layout.is_empty() || layout.is_legacy { FIRST_FORMAT } else { FORMAT };
+    let fields = [("log", layout.log.name().to_owned()), ("state", layout.generation.to_string())];
+    Record::new(format, &fields).write(&path.join(CURRENT), "current")
+}
+
+/// Turns an empty directory into a data directory.
+pub(super) fn create(path: &Path, has_identity: bool) -> Result<Layout, DirError> {
+    if has_identity {
+        let file = path.join(CURRENT);
+        return Err(DirError::BadIdentity { file, cause: "it is missing".to_owned() });
+    }
+    for name in names(path).map_err(unwritable(path, "list the directory"))? {
+        if is_database(&name) {
+            // sled has a file of this name in each database.
+            let is_database = |path: &Path| path.join("conf").is_file();
+            let found = path.join(&name);
+            let is_ours = name == LOG || is_database(&found) || is_database(&found.join("bodies"));
+            let path = path.to_owned();
+            return Err(match is_ours {
+                true => DirError::NoIdentity { path, name },
+                false => DirError::Foreign { path, name },
+            });
+        }
+    }
+    let layout = Layout { log: LogFormat::None, generation: 0, is_legacy: false };
+    write(path, layout).map_err(unwritable(path, "write CURRENT"))?;
+    Ok(layout)
+}
+
+/// Removes what a crash left behind: databases that CURRENT does not name, files not yet renamed.
+pub(super) fn remove_leftovers(path: &Path, layout: Layout) -> io::Result<()> {
+    for name in names(path)? {
+        let is_log = (name == LOG && layout.log != LogFormat::Files)
+            || (name == OLD_LOG && layout.log != LogFormat::Sled);
+        let is_state = generation(&name).is_some_and(|found| found != layout.generation);
+        if is_log || is_state || name == "raft-log.new" || name.starts_with(".sync-proof-") {
+            tracing::info!(name, "removing data that is no longer in use");
+            fs::remove_dir_all(path.join(name))?;
+        } else if UNFINISHED.contains(&name.as_str()) {
+            fs::remove_file(path.join(name))?;
+        }
+    }
+    sync::dir(path)
+}
+
+pub(super) fn names(path: &Path) -> io::Result<Vec<String>> {
+    let entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
+    Ok(entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
+}
+
+/// Whether a node calls its log or a state so.
+pub(super) fn is_database(name: &str) -> bool {
+    name == LOG || name == OLD_LOG || generation(name).is_some()
+}
+
+/// The number in `state-<number>`, if `name` is exactly that.
+fn generation(name: &str) -> Option<u64> {
+    let generation = name.strip_prefix(STATE_PREFIX)?.parse().ok()?;
+    (name == format!("{STATE_PREFIX}{generation}")).then_some(generation)
+}

@@ -1,0 +1,156 @@
+//! Why a store cannot be opened or read.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use holdfast_machine::grouped;
+
+/// Why a store could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    /// The operating system refused something.
+    #[error("{action} {}: {source}", path.display())]
+    Io {
+        /// Verb and object, such as `create directory`.
+        action: &'static str,
+        /// What it was done to.
+        path: PathBuf,
+        /// The system's answer.
+        source: io::Error,
+    },
+    /// A database that this node has used before is gone.
+    #[error("{} is missing, although this node has used it before", path.display())]
+    Missing {
+        /// Where it should be.
+        path: PathBuf,
+    },
+    /// A database cannot be read, or contradicts itself.
+    #[error("{} is damaged: {cause}", path.display())]
+    Corrupt {
+        /// The database.
+        path: PathBuf,
+        /// What is wrong.
+        cause: String,
+    },
+    /// The log of the first release is not whole, in a way that a crash of that release may explain.
+    #[error("{} is damaged, or a crash has interrupted a write: {cause}", path.display())]
+    DamagedOrTorn {
+        /// The log.
+        path: PathBuf,
+        /// What is wrong.
+        cause: String,
+    },
+    /// A row was written by a newer release.
+    #[error("{} has rows of format {found}; this release reads up to {supported}", path.display())]
+    NewerFormat {
+        /// The database.
+        path: PathBuf,
+        /// The version found.
+        found: u8,
+        /// The newest version this release knows.
+        supported: u8,
+    },
+    /// The disk has no room to migrate a directory of an older release.
+    #[error(
+        "migrating {} to format 3 needs {} bytes of free disk space, and {} are free",
+        path.display(), grouped(*needed_bytes), grouped(*free_bytes)
+    )]
+    NoRoom {
+        /// The data directory.
+        path: PathBuf,
+        /// How much the copy may take.
+        needed_bytes: u64,
+        /// How much is free.
+        free_bytes: u64,
+    },
+    /// This binary does not turn the engine's flush into a real sync.
+    #[error("sync-not-real: flushing a database in {} did not sync it to the disk", path.display())]
+    SyncNotReal {
+        /// Where the scratch database was.
+        path: PathBuf,
+    },
+    /// An earlier write or sync failed; nothing is written again by this process.
+    #[error("{0}")]
+    Fault(String),
+}
+
+impl StoreError {
+    /// The runbook section about this error; stable.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Io { .. } => "data-dir-unwritable",
+            Self::Corrupt { .. } | Self::DamagedOrTorn { .. } => "store-damaged",
+            Self::Missing { .. } => "store-missing",
+            Self::NewerFormat { .. } => "newer-format",
+            Self::NoRoom { .. } => "no-room-to-migrate",
+            Self::SyncNotReal { .. } => "sync-not-real",
+            Self::Fault(_) => "disk-failed",
+        }
+    }
+
+    /// What the operator can do about it.
+    pub fn help(&self) -> &'static str {
+        match self {
+            Self::Io { .. } => "check that the data directory is writable and its disk healthy",
+            Self::Corrupt { .. } | Self::Missing { .. } => {
+                "do not start this node again from this directory: remove the node from the \
+                 cluster, then join a new one with an empty data directory. If it is the only node, run \
+                 holdfast recover on this directory"
+            }
+            Self::DamagedOrTorn { .. } => {
+                "if the previous release was killed here or lost power, start it once more, stop it \
+                 with SIGTERM, then upgrade. Otherwise remove the node from the cluster, then join a \
+                 new one with an empty data directory"
+            }
+            Self::NewerFormat { .. } => {
+                "start the release that wrote this directory. If no newer release has run here, the file \
+                 is damaged: remove the node from the cluster, then join a new one"
+            }
+            Self::NoRoom { .. } => {
+                "make room on this disk, then start the node again; until then, the previous release can \
+                 still use the directory"
+            }
+            Self::SyncNotReal { .. } => {
+                "this binary is broken: its `sync_file_range` is not Holdfast's own; install a \
+                 released build"
+            }
+            Self::Fault(_) => "check the disk (dmesg, free space), then start the node again",
+        }
+    }
+
+    /// The same as an error of a write.
+    pub(super) fn into_io(self) -> io::Error {
+        if let Self::Io { source, .. } = self { source } else { io::Error::other(self.to_string()) }
+    }
+
+    /// For an error of a read, which may have found damage.
+    pub(super) fn read(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |error| match error.downcast::<Damaged>() {
+            Ok(Damaged { path, cause }) => Self::Corrupt { path, cause },
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Self::Corrupt { path: path.to_owned(), cause: error.to_string() }
+            }
+            Err(error) => Self::io("read", path)(error),
+        }
+    }
+
+    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_owned();
+        move |source| Self::Io { action, path, source }
+    }
+}
+
+/// Why a body cannot be read here. It comes as an [`io::Error`] of the kind `InvalidData`.
+#[derive(Debug, thiserror::Error)]
+#[error("{} is damaged: {cause}", path.display())]
+pub(crate) struct Damaged {
+    /// The file, or the directory of the database.
+    pub(crate) path: PathBuf,
+    pub(crate) cause: String,
+}
+
+impl From<Damaged> for io::Error {
+    fn from(damaged: Damaged) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, damaged)
+    }
+}

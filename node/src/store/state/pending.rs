@@ -1,0 +1,148 @@
+//! The rows and bodies that wait for the next checkpoint, reduced to the newest change of each.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use super::bodies::{Action, Hash};
+use super::table::Row;
+
+/// A checkpoint is due after this many row changes, repeated changes of one row included. A killed node replays the
+/// log from the last checkpoint, and this limit keeps that to a fraction of a second.
+const CHECKPOINT_CHANGES: usize = 1 << 16;
+/// A checkpoint is also due at this many distinct rows and bodies, or this many bytes of them. While sled applies a
+/// batch, small bodies cannot be read and sled frees no memory.
+const CHECKPOINT_ROWS: usize = 4096;
+const CHECKPOINT_BYTES: usize = 2 << 20;
+/// What the removal of a stored body counts for; its size is not known here.
+const REMOVED_BODY_BYTES: usize = 4 << 10;
+const CONTAINER_BYTES: usize = 64;
+
+/// A change of a row.
+#[derive(Debug, Clone)]
+pub struct RowChange {
+    /// Its key.
+    pub key: Arc<[u8]>,
+    /// Its new value, unless it was removed.
+    pub value: Option<Arc<[u8]>>,
+    /// Whether there was no such row before.
+    pub is_new: bool,
+}
+
+/// What the next checkpoint will write.
+#[derive(Default)]
+pub(super) struct Pending {
+    /// The newest value of each.
+    pub(super) rows: BTreeMap<Arc<[u8]>, NewRow>,
+    pub(super) bodies: BTreeMap<Hash, Body>,
+    pub(super) bytes: usize,
+    changes: usize,
+    pub(super) applied_index: Option<u64>,
+}
+
+/// What becomes of a row.
+pub(super) struct NewRow {
+    /// None if it is removed.
+    pub(super) value: Option<Arc<[u8]>>,
+    /// Whether the database does not have it.
+    is_new: bool,
+}
+
+/// What becomes of a body.
+pub(super) enum Body {
+    Comes(Came),
+    /// No row names it from `at` on. How it came, if it did so with this very checkpoint.
+    Goes {
+        at: u64,
+        came: Option<Came>,
+    },
+}
+
+/// How a body comes.
+pub(super) enum Came {
+    /// To be written with the checkpoint.
+    Here(Arc<[u8]>),
+    InFile,
+}
+
+impl Pending {
+    pub(super) fn is_large(&self) -> bool {
+        self.rows.len() + self.bodies.len() >= CHECKPOINT_ROWS
+            || self.bytes >= CHECKPOINT_BYTES
+            || self.changes >= CHECKPOINT_CHANGES
+    }
+
+    pub(super) fn add(
+        &mut self,
+        rows: Vec<RowChange>,
+        bodies: Vec<(Hash, Option<Came>)>,
+        header: Row,
+        applied_index: u64,
+    ) {
+        self.changes += rows.len();
+        for row in rows {
+            self.add_row(row);
+        }
+        self.rows.insert(header.0, NewRow { value: Some(header.1), is_new: false });
+        for (hash, came) in bodies {
+            self.bytes += came.as_ref().map_or(0, Came::bytes);
+            let body = match came {
+                Some(came) => Body::Comes(came),
+                None => {
+                    let came = match self.bodies.remove(&hash) {
+                        Some(Body::Comes(came)) => Some(came),
+                        Some(Body::Goes { came, .. }) => came,
+                        None => {
+                            self.bytes += REMOVED_BODY_BYTES;
+                            None
+                        }
+                    };
+                    Body::Goes { at: applied_index, came }
+                }
+            };
+            self.bodies.insert(hash, body);
+        }
+        self.applied_index = Some(applied_index);
+    }
+
+    /// Replaces what was to be written of the row. One that comes and goes between two checkpoints is in none.
+    fn add_row(&mut self, RowChange { key, value, is_new }: RowChange) {
+        self.bytes += row_weight(&key, value.as_deref());
+        match self.rows.entry(key) {
+            Entry::Vacant(entry) => {
+                entry.insert(NewRow { value, is_new });
+            }
+            Entry::Occupied(mut entry) => {
+                self.bytes -= row_weight(entry.key(), entry.get().value.as_deref());
+                if value.is_none() && entry.get().is_new {
+                    let (key, _) = entry.remove_entry();
+                    self.bytes -= row_weight(&key, None);
+                } else {
+                    entry.get_mut().value = value;
+                }
+            }
+        }
+    }
+}
+
+impl Came {
+    pub(super) fn action(&self) -> Action<'_> {
+        match self {
+            Self::Here(bytes) => Action::Put(bytes),
+            Self::InFile => Action::Keep,
+        }
+    }
+
+    /// How many it holds in memory.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Here(bytes) => bytes.len(),
+            Self::InFile => 0,
+        }
+    }
+}
+
+/// What a row costs that waits for the disk, with something for its containers.
+pub(super) fn row_weight(key: &[u8], value: Option<&[u8]>) -> usize {
+    key.len() + value.map_or(0, <[u8]>::len) + CONTAINER_BYTES
+}

@@ -1,0 +1,126 @@
+//! Finds a body for a reader: among the writes that wait for a checkpoint, or in a generation.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use super::bodies::{Bodies, BodyChange, Hash, name};
+use crate::store::error::Damaged;
+use crate::store::locked;
+
+/// Where bodies can be read: those that wait for a checkpoint, and the databases.
+pub(super) struct Readable(Mutex<Inner>);
+struct Inner {
+    /// Each with the applied index that brought it last.
+    waiting: HashMap<Hash, (Arc<[u8]>, u64)>,
+    /// The one in use first, then those before it that somebody may still read.
+    stores: Vec<Arc<Bodies>>,
+}
+
+impl Readable {
+    pub(super) fn new(bodies: Arc<Bodies>) -> Readable {
+        Readable(Mutex::new(Inner { waiting: HashMap::new(), stores: vec![bodies] }))
+    }
+
+    /// Makes bodies readable that wait for a checkpoint.
+    pub(super) fn add(&self, bodies: &[BodyChange], applied_index: u64) {
+        let mut inner = locked(&self.0);
+        for (hash, bytes) in bodies {
+            if let Some(bytes) = bytes {
+                inner.waiting.insert(*hash, (bytes.clone(), applied_index));
+            }
+        }
+    }
+
+    /// Forgets what a checkpoint has brought into the database.
+    pub(super) fn written(&self, applied_index: u64) {
+        locked(&self.0).waiting.retain(|_, (_, index)| *index > applied_index);
+    }
+
+    /// Forgets a body that is in its file, unless it has come once more since.
+    pub(super) fn is_in_file(&self, hash: &Hash, applied_index: u64) {
+        let mut inner = locked(&self.0);
+        if inner.waiting.get(hash).is_some_and(|(_, index)| *index <= applied_index) {
+            inner.waiting.remove(hash);
+        }
+    }
+
+    /// Reads from another generation's first.
+    pub(super) fn prefer(&self, bodies: Arc<Bodies>) {
+        locked(&self.0).stores.insert(0, bodies);
+    }
+
+    /// Reads no more from those that nobody needs.
+    pub(super) fn forget(&self, bodies: &Arc<Bodies>) {
+        locked(&self.0).stores.retain(|readable| !Arc::ptr_eq(readable, bodies));
+    }
+
+    /// Reads a body and checks its hash; none if it is nowhere.
+    pub(super) fn read(&self, hash: &Hash) -> io::Result<Option<Arc<[u8]>>> {
+        let stores = {
+            let inner = locked(&self.0);
+            if let Some((bytes, _)) = inner.waiting.get(hash) {
+                return Ok(Some(bytes.clone()));
+            }
+            inner.stores.clone()
+        };
+        // Damaged in one of them, it may be whole in another.
+        let mut damaged = None;
+        for bodies in stores {
+            match bodies.read(hash) {
+                Ok(Some(bytes)) => return Ok(Some(bytes.into())),
+                Ok(None) => {}
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => damaged = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        damaged.map_or(Ok(None), Err)
+    }
+
+    /// What to say of a body that is nowhere although a state names it.
+    pub(super) fn missing(&self, hash: &Hash) -> Damaged {
+        let stores = &locked(&self.0).stores;
+        let path = stores.first().map(|bodies| bodies.db().path().to_owned());
+        Damaged { path: path.unwrap_or_default(), cause: format!("body {} is missing", name(hash)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::state::bodies::tests::{body, made};
+
+    #[test]
+    fn what_is_damaged_in_one_generation_is_read_from_another() {
+        let temps = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let [old, new] = [0, 1].map(|at| Arc::new(made(&temps[at])));
+        let (hash, bytes) = body(10);
+        old.put(&hash, &bytes).expect("put");
+        new.put(&hash, b"damaged").expect("put");
+        let readable = Readable::new(old.clone());
+        readable.prefer(new);
+        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
+        readable.forget(&old);
+        assert_eq!(readable.read(&hash).expect_err("damaged").kind(), io::ErrorKind::InvalidData);
+    }
+
+    #[test]
+    fn what_waits_is_read_until_it_is_written() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let bodies = Arc::new(made(&temp));
+        let readable = Readable::new(bodies.clone());
+        let (hash, bytes) = body(10);
+        readable.add(&[(hash, Some(Arc::from(&*bytes)))], 5);
+        readable.add(&[(hash, None)], 6);
+        readable.written(4);
+        readable.is_in_file(&hash, 4);
+        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
+        readable.written(5);
+        assert_eq!(readable.read(&hash).expect("read"), None);
+        readable.add(&[(hash, Some(Arc::from(&*bytes)))], 7);
+        readable.is_in_file(&hash, 7);
+        assert_eq!(readable.read(&hash).expect("read"), None);
+        bodies.put(&hash, &bytes).expect("put");
+        assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
+    }
+}

@@ -1,0 +1,186 @@
+//! The task that promotes learners, and finishes the membership changes of earlier leaders.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver as _;
+
+use super::{CAUGHT_UP_ENTRIES, is_changing, removed_ids};
+use crate::raft::Raft;
+use crate::raft::types::{LogId, Membership};
+use crate::request::leadership::{Lead, Leader};
+use crate::request::node::Node;
+use crate::runtime::{self, watch};
+
+/// How often the leader looks whether a learner has caught up, or a change can be completed.
+const COMPLETE_EVERY: Duration = Duration::from_millis(50);
+
+/// Completes what is left to do with the membership: makes voters of learners that want to be and have caught up,
+/// and finishes a change or a removal in the middle of which its leader has ended. Until then, the voters of before
+/// the change count as well, and the loss of one more could leave them without a majority.
+///
+/// Runs for the node's life; idle unless this node leads.
+pub(crate) async fn complete(node: Arc<Node>, mut lead: watch::Receiver<Lead>) {
+    // Tells of membership changes, also of one that happens while a look is taken.
+    let mut metrics = node.raft.server_metrics();
+    loop {
+        let leads = matches!(lead.borrow_and_update().leader, Leader::Me(_));
+        if leads && !matches!(look(&node.raft), Left::Nothing | Left::Wait) {
+            let _change = node.changing.lock().await;
+            let deadline = runtime::now() + Duration::from_secs(5);
+            // Without a new voter, openraft goes on to the voters that the last change was for.
+            let add = |voters: &[u64]| {
+                let voters = voters.iter().copied().collect();
+                node.change(ChangeMembers::AddVoterIds(voters), deadline)
+            };
+            // Looked up again: what was waited for may have been its removal, or the rest of the change.
+            let (changed, what) = match look(&node.raft) {
+                Left::Nothing | Left::Wait => continue,
+                Left::Change => (add(&[]).await, "the last change of the members".to_owned()),
+                Left::Learner(id) => (add(&[id]).await, format!("the change of n{id} to a voter")),
+                Left::Removal(id) => {
+                    (node.take_out(id, deadline).await, format!("the removal of n{id}"))
+                }
+            };
+            match changed {
+                Ok(()) => tracing::info!("{what} is complete"),
+                Err(refused) => tracing::info!("{what} is not complete yet: {refused}"),
+            }
+        }
+        if leads && look(&node.raft) != Left::Nothing {
+            runtime::sleep(COMPLETE_EVERY).await;
+        } else {
+            runtime::select! {
+                changed = lead.changed() => if changed.is_err() { return },
+                changed = metrics.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+}
+
+/// What is left to do with the membership.
+#[derive(Debug, PartialEq, Eq)]
+enum Left {
+    /// Nothing, before it changes.
+    Nothing,
+    /// All learners that want to be voters are behind, or nothing was heard of them yet.
+    Wait,
+    /// The voters of before a change count as well.
+    Change,
+    /// This one has caught up.
+    Learner(u64),
+    /// This one has no vote any more, and is to go.
+    Removal(u64),
+}
+
+/// Of the membership that the changes are told of, which is there first: the directory of peers and
+/// the progress of replication follow it, and may be a moment behind.
+fn look(raft: &Raft) -> Left {
+    let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    left(membership.membership(), metrics.last_log_index, metrics.replication.as_ref())
+}
+
+/// `replication` says up to where each node's log is known to match the leader's, which ends with
+/// the entry `last`.
+fn left(
+    membership: &Membership,
+    last: Option<u64>,
+    replication: Option<&BTreeMap<u64, Option<LogId>>>,
+) -> Left {
+    if is_changing(membership) {
+        return Left::Change;
+    }
+    let has_caught_up = |learner: &u64| {
+        let matched = replication.and_then(|matched| matched.get(learner).copied().flatten());
+        matched.zip(last).is_some_and(|(matched, last)| matched.index + CAUGHT_UP_ENTRIES >= last)
+    };
+    let removed = removed_ids(membership.nodes());
+    if let Some(id) = membership.learner_ids().find(|id| removed.contains(id)) {
+        return Left::Removal(id);
+    }
+    let mut willing = membership
+        .learner_ids()
+        .filter(|id| membership.get_node(id).is_some_and(|member| member.promote))
+        .peekable();
+    if willing.peek().is_none() {
+        return Left::Nothing;
+    }
+    willing.find(has_caught_up).map_or(Left::Wait, Left::Learner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::raft::types::Member;
+
+    /// n1 is the voter; the others are learners, each of which wants to be one or not.
+    fn membership(learners: &[(u64, bool)]) -> Membership {
+        let member = |promote| Member { promote, ..Member::default() };
+        let learners = learners.iter().map(|(id, promote)| (*id, member(*promote)));
+        let members: BTreeMap<u64, Member> =
+            [(1, member(true))].into_iter().chain(learners).collect();
+        Membership::new(vec![BTreeSet::from([1])], members).expect("n1 is a member")
+    }
+
+    fn replication(matched: &[(u64, Option<u64>)]) -> BTreeMap<u64, Option<LogId>> {
+        let log_id = |index| LogId::new_term_index(1, index);
+        matched.iter().map(|(id, index)| (*id, index.map(log_id))).collect()
+    }
+
+    // A learner that had joined stayed one for good if the leader looked before all it knows of the
+    // nodes had followed the membership: it saw none, and did not look again.
+    #[test]
+    fn learner_of_which_only_the_membership_tells_yet_is_looked_at_again() {
+        let joined = membership(&[(2, true)]);
+        assert_eq!(left(&joined, None, None), Left::Wait);
+        assert_eq!(left(&joined, Some(5), None), Left::Wait);
+        for known in [replication(&[(1, Some(5))]), replication(&[(1, Some(5)), (2, None)])] {
+            assert_eq!(left(&joined, Some(5), Some(&known)), Left::Wait);
+        }
+    }
+
+    #[test]
+    fn learner_has_caught_up_within_the_last_entries() {
+        let joined = membership(&[(2, true), (3, true)]);
+        let (last, near) = (5 + CAUGHT_UP_ENTRIES, replication(&[(2, None), (3, Some(5))]));
+        assert_eq!(left(&joined, Some(last), Some(&near)), Left::Learner(3));
+        assert_eq!(left(&joined, Some(last + 1), Some(&near)), Left::Wait);
+    }
+
+    #[test]
+    fn nobody_is_waited_for_where_nobody_wants_to_be_a_voter() {
+        let level = replication(&[(1, Some(5)), (2, Some(5))]);
+        assert_eq!(left(&membership(&[]), Some(5), Some(&level)), Left::Nothing);
+        assert_eq!(left(&membership(&[(2, false)]), Some(5), Some(&level)), Left::Nothing);
+    }
+
+    // A leader ended in the middle of taking in n4. The voters of before, n2 and n3, went on counting as well,
+    // and when n3 was lost, n2 and n4 could elect nobody.
+    #[test]
+    fn change_of_an_earlier_leader_is_left_to_do() {
+        let members = (2..5).map(|id| (id, Member { promote: true, ..Member::default() }));
+        let members: BTreeMap<u64, Member> = members.collect();
+        let voters = vec![BTreeSet::from([2, 3]), BTreeSet::from([2, 3, 4])];
+        let changing = Membership::new(voters, members).expect("all are members");
+        assert_eq!(left(&changing, None, None), Left::Change);
+    }
+
+    #[test]
+    fn learner_whose_removal_was_begun_is_no_voter_again() {
+        let member = |removed: &[u64]| Member {
+            promote: true,
+            removed: removed.iter().copied().collect(),
+            ..Member::default()
+        };
+        let members = BTreeMap::from([(1, member(&[2])), (2, member(&[]))]);
+        let left_over = Membership::new(vec![BTreeSet::from([1])], members).expect("n1 is one");
+        let level = replication(&[(1, Some(5)), (2, Some(5))]);
+        assert_eq!(left(&left_over, Some(5), Some(&level)), Left::Removal(2));
+    }
+}
