@@ -1,1 +1,1 @@
-"""Tests of the Python package, by facade; ``support`` is what they share."""
+"""Tests of the Python package, by facade. Shared code is in ``support``."""

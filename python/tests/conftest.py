@@ -1,4 +1,4 @@
-"""What all tests find at hand, their order, and their limit against hangs."""
+"""Fixtures for all tests, the test order, and the hang limit."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.support.secured import _shared_secured_cluster, secured  # noqa: F401
 pytest_plugins = ["tests.support.outcomes"]
 
 TEST_SECONDS_MAX = scale(60, 5) * HANG
-"""Of one test with its fixtures. It ends the waits that have no limit themselves."""
+"""The time limit of one test with its fixtures. It ends waits that have no other limit."""
 WORKERS = 4
 """More than there are cores, because most tests wait. Each worker starts its own clusters."""
 LONGEST_FIRST = [
@@ -83,7 +83,7 @@ os.environ.pop("HOLDFAST_CREDENTIAL", None)
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """No workers for a timed run or a single file, and never more than files."""
+    """Uses no workers for a timed run or a single file, and never more workers than files."""
     paths = {Path(argument.partition("::")[0]) for argument in config.args}
     files = sum(len(list(path.rglob("test_*.py"))) or 1 for path in paths)
     return 0 if is_timed() or files == 1 else min(files, WORKERS)
@@ -94,5 +94,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: places.get(item.nodeid.partition("::")[0], len(places)))
     for item in items:
         item.add_marker(pytest.mark.timeout(TEST_SECONDS_MAX))
-    # A garbage collection stops all threads, also those that renew leases: keep it short.
+    # Garbage collection stops all threads, including those that renew leases, so keep it short.
     gc.freeze()

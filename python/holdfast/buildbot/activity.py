@@ -23,7 +23,7 @@ def running(manager: Any) -> list[ClusteredBuildbotService]:
 
 
 async def rest(service: ClusteredBuildbotService) -> None:
-    """Ends Buildbot's activity poll of a service, and waits for a claim that it is making."""
+    """Stops Buildbot's activity poll of a service, and waits for any claim in progress."""
     polling = service._stopActivityPolling()
     if polling is not None:
         await polling
@@ -36,7 +36,7 @@ def wake(service: ClusteredBuildbotService) -> None:
 
 
 def claim_now(service: ClusteredBuildbotService) -> None:
-    """Lets Buildbot's activity poll of a service run now, not within five minutes."""
+    """Runs Buildbot's activity poll of a service now, instead of up to five minutes later."""
     timer = getattr(service._activityPollCall, "call", None)
     if timer is not None and timer.active():
         timer.reset(0)
@@ -54,10 +54,10 @@ def polls_of(service: ClusteredBuildbotService) -> list[poll.Poller]:
 
 
 async def finish_polls(service: ClusteredBuildbotService) -> None:
-    """Waits until no poll of a service runs. Deactivate it before the reactor's next turn.
+    """Waits until no poll of a service is running. Deactivate it before the next reactor turn.
 
     A GitPoller that is deactivated during a poll stores only the branches that it has reached. It
-    then takes the others for new ones, and skips their commits (Buildbot 4.3.0).
+    then treats the other branches as new and skips their commits (Buildbot 4.3.0).
     """
     for poller in polls_of(service):
         if poller._currently_executing:

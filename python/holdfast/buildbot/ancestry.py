@@ -20,20 +20,20 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 KEY = "holdfast_ancestors"
-"""The key in the poller's state. Its value maps a branch to hashes, separated by spaces: that in
-``lastRev``, then its ancestors, nearest first. Branches that have moved last come first."""
+"""The key in the poller's state. Its value maps each branch to space-separated hashes: the one in
+``lastRev``, then its ancestors, nearest first. The most recently moved branches come first."""
 DIGITS = 16
 """Length of a stored hash. With 64 bits, no other commit matches by chance."""
 NEAR = 100
-"""The number of first parents that are all stored, with the commits that they have merged."""
+"""The number of first parents that are stored in full, with the commits that they merged."""
 DEPTH = 10_000
 """The number of first parents that are read. Git lists them within a fraction of a second."""
 HASHES_MAX = 200
-"""Of one branch."""
+"""The maximum number of hashes per branch."""
 HASHES_FEW = 8
-"""Of each further branch, when two thirds of :data:`BYTES_MAX` are used."""
+"""The number of hashes per further branch, once two thirds of :data:`BYTES_MAX` are used."""
 BYTES_MAX = 60_000
-"""Of the value. Buildbot's column for it holds 65,535 bytes in MySQL."""
+"""The maximum size of the value. Buildbot's column holds 65,535 bytes in MySQL."""
 
 
 class Ancestry:
@@ -62,7 +62,7 @@ class Ancestry:
         }
 
     async def following(self, tips: Mapping[str, str], moved: Iterable[str]) -> dict[str, str]:
-        """Returns the value to store for these tips. Branches that have ``moved`` come first."""
+        """Returns the value to store for these tips, with the ``moved`` branches first."""
         value: dict[str, str] = {}
         size = 0
         for branch in dict.fromkeys([*moved, *self.stored, *tips]):
@@ -81,7 +81,7 @@ class Ancestry:
         return value
 
     async def _ancestors(self, tip: str) -> list[str]:
-        """Returns a tip and its ancestors; nothing if the clone lacks it."""
+        """Returns a tip and its ancestors, or nothing if the clone lacks the tip."""
         options = ["--ignore-missing", "--first-parent", "--parents", f"--max-count={DEPTH}"]
         lines = (await self._git("rev-list", [*options, tip, "--"])).splitlines()
         if not lines:

@@ -42,7 +42,7 @@ class Changes:
     def remove(self) -> None:
         """Restores the methods."""
         self._master.data.updates.addChange = self._add
-        # That of the database is a method of the class.
+        # The database's method is defined on the class.
         del self._master.db.changes.addChange
         self._master.db.pool.do = self._do
 
@@ -76,7 +76,7 @@ class Changes:
             return added
         poll.check()
         if poll.is_over and not poll.marks.has_state:
-            # A listener without state: its next owner does not find the change again.
+            # A stateless listener: its next owner will not find the change again.
             added = await run_in(adding, poll, self._add, *args, **change)
             return added
         try:

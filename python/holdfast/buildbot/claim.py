@@ -1,14 +1,15 @@
 """A claim on a change source, and the poll that runs under it.
 
 A claim is valid while its lease is live and the cluster has not given the change source to another
-master. Everything that only the owner may do first checks :meth:`Claim.is_live`, which reads the
-clock and never waits.
+master. Every owner-only operation first checks :meth:`Claim.is_live`, which reads the clock and
+never waits.
 
 Buildbot's functions do not know which poll calls them. So each poll runs in its own context, in
-which :data:`current` names the poll. Twisted keeps the context over every ``yield`` and ``await``.
+which :data:`current` refers to the poll. Twisted keeps the context across every ``yield`` and
+``await``.
 
 Code that reacts to a new change, such as a scheduler, runs in the context of the call that adds the
-change, and does not belong to the poll. In that context :data:`adding` names the poll instead.
+change, but is not part of the poll. In that context, :data:`adding` refers to the poll instead.
 """
 
 from __future__ import annotations
@@ -66,26 +67,26 @@ class Poll:
         self.marks = marks
         self._poller = poller
         self.is_broken = False
-        """Whether a change or a state was refused. Pollers that catch the error would store that
-        they have seen all changes."""
+        """Whether a change or a state write was refused. Pollers that catch the error would record
+        all changes as seen."""
         self.failure: str | None = None
-        """Why it is broken, if the cause is on this master, so that another one may do better."""
+        """Why the poll is broken, if the cause is local and another master may succeed."""
         self.found = 0
-        """The number of changes that it has found, and whose marks are not removed yet."""
+        """The number of changes found whose marks are not removed yet."""
         self.held: dict[tuple[int, str], Any] = {}
-        """The state that it has stored, by object id and key; written when the poll has ended."""
+        """The state that the poll has set, by object id and key; written when the poll ends."""
         self.is_partial = False
         """Whether the state does not cover the whole poll, because Buildbot stopped it early."""
         self.is_over = False
-        """Whether it has ended. Code that it started may still run."""
+        """Whether the poll has ended. Code that it started may still be running."""
 
     @property
     def is_stopping(self) -> bool:
-        """Whether Buildbot has asked it to end early."""
+        """Whether Buildbot has asked the poll to end early."""
         return self._poller is not None and not self._poller.running
 
     def fail(self, cause: str) -> None:
-        """Breaks the poll: it adds and stores nothing more, and a later one repeats it."""
+        """Marks the poll as broken: it adds and stores nothing more, and a later poll redoes it."""
         self.is_broken = True
         self.failure = self.failure or cause
 
@@ -109,7 +110,7 @@ def run_in(
     *args: Any,
     **kw: Any,
 ) -> defer.Deferred[Any]:
-    """Runs a function in a context in which only this variable names the poll."""
+    """Runs a function in a context where only this variable refers to the poll."""
     context = copy_context()
     for one in (current, adding):
         context.run(one.set, poll if one is variable else None)

@@ -58,9 +58,9 @@ MASTER_CLASS = "holdfast.buildbot.Master"
 """Class of the objects in the cluster that describe a master to operators."""
 WHO_KEY = "who"
 STATUS_KEY = "status"
-"""The key of a master's layout, and of what runs on it."""
+"""The key for a master's layout and what is running on it."""
 IDLE_KEY = "idle"
-"""The key of the reason why a master claims no change source; absent if it does."""
+"""The key for the reason why a master claims no change source; otherwise absent."""
 
 
 @dataclass(frozen=True)
@@ -147,29 +147,29 @@ class Cluster:
         return self._deferred(lease.close()).addTimeout(BRIEF_S, self.reactor)
 
     def abandon(self, lease: LeaseHolder) -> None:
-        """Ends a lease and all claims under it. Blocks; for any thread except the reactor's."""
+        """Ends a lease and all its claims. Blocks, so do not call it on the reactor thread."""
         task.start(lease.close()).result()
 
     async def introduce(self) -> None:
-        """Stores who runs under the master's name, for other installations that use it."""
+        """Records which installation uses the master's name, for others that try to use it."""
         found = await self.find_object_id(self.master_name, MASTER_CLASS)
         await self._deferred(self._state.set(found, WHO_KEY, json.dumps(self._me).encode()))
         await self._deferred(self._state.delete(found, IDLE_KEY))
 
     async def describe(self, status: dict[str, Any]) -> None:
-        """Stores the master's layout, and what runs on it, for operators."""
+        """Records the master's layout and what is running on the master, for operators."""
         found = await self.find_object_id(self.master_name, MASTER_CLASS)
         await self._deferred(self._state.set(found, STATUS_KEY, json.dumps(status).encode()))
 
     async def tell(self, why: str) -> None:
-        """Stores why the master claims no change source, until :meth:`introduce`."""
-        # So that it is listed even if it never had a lease.
+        """Records why the master claims no change source. :meth:`introduce` clears this."""
+        # Makes sure that the master is listed even if it never had a lease.
         await self._deferred(Masters(self._context).find_id(self.master_name))
         found = await self.find_object_id(self.master_name, MASTER_CLASS)
         await self._deferred(self._state.set(found, IDLE_KEY, json.dumps(why).encode()))
 
     async def who_is_it(self) -> str:
-        """Returns who runs under the master's name."""
+        """Returns the installation that uses the master's name."""
         found = await self.find_object_id(self.master_name, MASTER_CLASS)
         told = await self._deferred(self._state.get(found, WHO_KEY))
         return "unknown" if told is None else str(json.loads(told.value))
@@ -179,7 +179,7 @@ class Cluster:
         return self._deferred(self._sources.find_id(name))
 
     async def await_claim(self, lease: LeaseHolder, source_id: int) -> Fence | None:
-        """Claims a change source. Returns None if it is owned; the lease then queues for it."""
+        """Claims a change source. If it is already owned, queues the lease and returns None."""
         sources = ChangeSources(lease.context)
         asked = await self._deferred(sources.await_claim(lease.lease.id, source_id))
         return asked if isinstance(asked, Fence) else None
@@ -199,7 +199,7 @@ class Cluster:
         ``began`` is called when the watch is open, before the first change.
 
         Raises:
-            HoldfastError: the watch has ended, and changes may be missed.
+            HoldfastError: the watch has ended, so changes may be missed.
         """
         opening = Watch.open(self._context, [ChangeSourceFilter()], None)
         watch = await self._deferred(opening)
@@ -225,7 +225,7 @@ class Cluster:
     def replace_value(
         self, object_id: int, key: str, value: bytes, revision: int | None
     ) -> Deferred[Written]:
-        """Writes a value if the key has this revision. 0: it has no value. None: any revision."""
+        """Writes a value if the key has this revision. 0 means no value; None, any revision."""
         return self._deferred(self._state.set(object_id, key, value, if_revision=revision))
 
     async def follow_values(
@@ -286,5 +286,5 @@ def is_final(error: HoldfastError) -> bool:
 
 
 def pause_after(error: HoldfastError) -> float:
-    """The pause before a failed call is repeated, in seconds. A denied call has not waited."""
+    """Returns the delay before a retry, in seconds. A denied call has not waited yet."""
     return BRIEF_S if isinstance(error, AccessDenied) else RETRY_S

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 async def replace(master: BuildMaster, crashed: Mapping[int, str]) -> None:
-    """Takes over the schedulers and build requests of crashed and of inactive masters.
+    """Takes over the schedulers and build requests of crashed and inactive masters.
 
-    Otherwise nobody would build the changes that this master is about to find: Buildbot waits
-    10 minutes before it considers a master dead, and up to 5 before it claims schedulers.
+    Otherwise the changes that this master is about to find would not be built: Buildbot waits 10
+    minutes before it considers a master dead, and up to 5 before it claims schedulers.
 
-    Raises the database's errors. A later call completes an interrupted one.
+    Database errors propagate. A later call completes an interrupted one.
 
     Args:
         master: the only master that uses the database.
@@ -34,7 +34,7 @@ async def replace(master: BuildMaster, crashed: Mapping[int, str]) -> None:
     """
     for masterid, name in crashed.items():
         note(f"{name} has crashed: this master takes over its schedulers and build requests")
-        # masterStopped cleans up after it has marked the master inactive, and never a second time.
+        # masterStopped marks the master inactive before it cleans up, and never cleans up twice.
         await master.data.rtypes.master._masterDeactivatedHousekeeping(masterid, name)
         await master.data.updates.masterStopped(name=name, masterid=masterid)
     for scheduler in running(master.scheduler_manager):
@@ -42,7 +42,7 @@ async def replace(master: BuildMaster, crashed: Mapping[int, str]) -> None:
     freed = await master.db.pool.do(_thd_free_requests, master.db.model, master.masterid)
     if freed:
         note(f"build requests of inactive masters are free again: {len(freed):,}")
-        # Tells the builders.
+        # Notifies the builders.
         await master.data.rtypes.buildrequest.generateEvent(freed, "unclaimed")
 
 
@@ -50,7 +50,7 @@ def _thd_free_requests(conn: sa.Connection, model: Any, me: int) -> list[int]:
     """Frees the incomplete requests that inactive masters have claimed; returns their ids."""
     claims, requests = model.buildrequest_claims.c, model.buildrequests.c
     masters, builds = model.masters.c, model.builds.c
-    # A master that is starting is not marked active yet, and may already build.
+    # A starting master is not marked active yet, but may already be building.
     building = sa.select(builds.masterid).where(builds.complete_at.is_(None))
     gone = sa.select(masters.id).where(
         masters.active == 0, masters.id != me, masters.id.not_in(building)

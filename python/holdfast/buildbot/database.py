@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
 LOOKS = 12
-"""The number of looks into the database for each update of ``last_active`` by Buildbot."""
+"""The number of database checks per update of ``last_active`` by Buildbot."""
 
 
 class Use(enum.Enum):
-    """What is known about the database."""
+    """The known state of the database."""
 
     OWN = "own"
     """No other master uses it."""
@@ -82,22 +82,22 @@ class Database:
         """The names of masters that are marked active and do not advance, by id."""
         self._seen: dict[int, _Master] | None = None
         self._doubts: dict[int, int] = {}
-        """For each active master, by id: in how many looks it has not advanced."""
+        """For each active master, by id: the number of checks in which it has not advanced."""
         self._living: set[int] = set()
         self._looking = defer.DeferredLock()
         self._is_failing = False
         self._waiting: list[defer.Deferred[bool]] = []
-        """The callers that wait for the next look."""
+        """The callers that are waiting for the next check."""
         self._alarm: Any = None
         self._watching: defer.Deferred[None] | None = None
 
     def start(self) -> None:
-        """Starts to look regularly."""
+        """Starts the periodic checks."""
         self._watching = defer.Deferred.fromCoroutine(self._watch())
         note_failure(self._watching, "watching the database")
 
     def stop(self) -> None:
-        """Stops looking."""
+        """Stops the periodic checks."""
         if self._watching is not None:
             watching, self._watching = self._watching, None
             watching.cancel()
@@ -106,9 +106,9 @@ class Database:
             self._alarm = None
 
     async def look(self) -> bool:
-        """Looks once, after the call; returns whether the database has answered.
+        """Runs a check that starts after this call; returns whether the database answered.
 
-        Calls that arrive during a look share the next one.
+        Calls that arrive during a check share the next check.
         """
         waiting: defer.Deferred[bool] = defer.Deferred()
         self._waiting.append(waiting)
@@ -177,7 +177,7 @@ class Database:
                 self._living.add(one.id)
                 self._doubts.pop(one.id, None)
         self._seen = {one.id: one for one in masters}
-        # One look more than necessary, because a busy master may be late.
+        # Allow one extra check, because a busy master may be late.
         unclear = {id_ for id_, looks in self._doubts.items() if looks <= LOOKS + 1}
         found = self._living or unclear
         self.others = [one.name for one in masters if one.id in found]
@@ -193,7 +193,7 @@ class Database:
 
     def _thd_look(self, conn: sa.Connection) -> list[_Master]:
         masters = self._master.db.model.masters
-        # Changes no row, but needs the same lock as a write: a master must be able to write.
+        # Changes no row, but takes the same lock as a write, to check that the master can write.
         conn.execute(masters.update().where(masters.c.id == 0).values(active=0))
         conn.commit()
         columns = (masters.c.id, masters.c.name, masters.c.active, masters.c.last_active)

@@ -85,7 +85,7 @@ def _plugins(services: dict[str, Any], plugin: type[BuildbotService]) -> list[An
 
 
 async def _replace(manager: Any, before: Any, service: Any) -> None:
-    """Replaces a service as Buildbot does, which then has nothing left to do."""
+    """Replaces a service the way Buildbot would, so that Buildbot has nothing left to do."""
     if before is not None:
         await before.stopService()
         before.stopService = lambda: None

@@ -1,8 +1,8 @@
-"""The file of an export: JSON lines, of which the first says where the rows are from.
+"""The export file format: JSON lines, with a header that says where the rows came from.
 
-The command ``holdfast state export`` writes the same format, and ``import`` reads it. Numbers of 64
-bits are texts, values that are not UTF-8 are base64, and the last line counts the rows and has a
-CRC-32 of everything above it. So a truncated or changed file is refused, with the line number.
+``holdfast state export`` writes the same format, and ``import`` reads it. 64-bit numbers are
+strings, and values that are not UTF-8 are base64. The last line holds the row count and a CRC-32 of
+everything above it, so a truncated or modified file is refused, with the line number.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from typing import Any, BinaryIO
 from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
 
 SCHEMA = "holdfast.export/v1"
-"""What the first line says."""
+"""The schema name in the header line."""
 
 LINE_BYTES_MAX = 8 << 20
-"""Longest line: the largest value, with each byte spelt as ``\\u0000``, and its names."""
+"""Longest line: the largest value, with each byte escaped as ``\u0000``, plus its names."""
 
 
 class BadExportError(ValueError):
-    """A file is no export, or not a whole one.
+    """The file is not an export, or is incomplete.
 
-    ``line`` counts from 1 on; ``what`` is for people.
+    ``line`` starts at 1; ``what`` is a human-readable description.
     """
 
     def __init__(self, line: int, what: str) -> None:
@@ -38,7 +38,7 @@ class BadExportError(ValueError):
 
 @dataclass(frozen=True)
 class Head:
-    """Where the rows of a file are from: a namespace of a cluster, as it was at ``revision``."""
+    """The origin of a file's rows: a namespace of a cluster, as of ``revision``."""
 
     cluster_id: str
     namespace: str
@@ -58,7 +58,7 @@ def _no_rows() -> dict[str, int]:
 
 
 class Writer:
-    """Writes a file: the head at once, then ``row`` for each row, then ``end``."""
+    """Writes the header immediately. Call ``row`` for each row, then ``end``."""
 
     def __init__(self, out: BinaryIO, head: Head) -> None:
         self._out = out
@@ -79,7 +79,7 @@ class Writer:
         self._line(_members(row))
 
     def end(self) -> None:
-        """Ends the file, which is not whole before."""
+        """Writes the last line, which completes the file."""
         rows = {kind: str(count) for kind, count in self._rows.items()}
         self._line({"kind": "end", "rows": rows, "crc32": f"{self._crc:08x}"})
         self._out.flush()
@@ -110,14 +110,14 @@ def _members(row: Row) -> dict[str, object]:
 
 
 class Reader:
-    """Reads a file: the head at once, then its rows with their lines.
+    """Reads the header immediately, then yields the rows with their line numbers.
 
-    Raises ``BadExportError`` at the line that cannot be used. The file is whole once the iteration
-    has ended.
+    Raises ``BadExportError`` at the first invalid line. The file is known to be complete only when
+    the iteration ends.
     """
 
     head: Head
-    """Where the rows are from."""
+    """The origin of the rows."""
 
     def __init__(self, source: BinaryIO) -> None:
         self._source = source
@@ -200,7 +200,7 @@ class Reader:
 
 
 class _Members:
-    """The members of one line, each taken once."""
+    """The JSON members of one line. Each can be taken once."""
 
     def __init__(self, number: int, members: dict[str, Any]) -> None:
         self._number = number
@@ -208,7 +208,7 @@ class _Members:
 
     @classmethod
     def of(cls, number: int, line: bytes) -> _Members:
-        """Raises ``BadExportError`` if the line is no object of JSON."""
+        """Raises ``BadExportError`` if the line is not a JSON object."""
         try:
             members = json.loads(line.decode("utf-8"))
         except ValueError as error:

@@ -1,18 +1,19 @@
 """Guards a change source, so that it is active only while this master owns it.
 
 Buildbot claims a change source once and never checks the claim again (see
-``ClusteredBuildbotService`` in ``buildbot/util/service.py``). A guard adds this:
+``ClusteredBuildbotService`` in ``buildbot/util/service.py``). A guard adds the following:
 
-- Each poll starts with a check of the claim, and runs in a context that names it.
-- When the claim is lost, the change source is deactivated and claims again, as after a start.
+- Each poll starts by checking the claim, and runs in a context that identifies the poll.
+- When the claim is lost, the change source is deactivated and claims again, as it does at startup.
 - When the claim is granted, the timer of Buildbot's activity poll fires at once, and the change
-  source polls at once. The guard never calls the activity poll itself, because two at a time would
-  activate the change source twice.
+  source polls at once. The guard never calls the activity poll itself, because two concurrent calls
+  would activate the change source twice.
 - When Buildbot stops the change source, the claim is released, or the master leaves the queue.
-- When a poll fails on this master, or exceeds ``poll_limit``, the claim is given up. The master
-  claims again when the poll has ended and a pause has passed, so it continues if no other does.
-- A poll that hangs is cancelled: after ten times ``poll_limit``, or when it is overdue and keeps
-  the change source from stopping.
+- When a poll fails on this master or exceeds ``poll_limit``, the claim is given up. The master
+  claims again after the poll has ended and a pause has passed, so it carries on if no other master
+  takes over.
+- A hung poll is cancelled after ten times ``poll_limit``, or when it is overdue and keeps the
+  change source from stopping.
 
 Everything runs on the reactor's thread.
 """
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.poll_times import PollTimes
 
 PAUSE_MAX_S = 60.0
-"""The pause before the next claim doubles with each failed poll, up to so many seconds."""
+"""The pause before the next claim doubles with each failed poll, up to this many seconds."""
 
 
 class Guard:
@@ -97,7 +98,7 @@ class Guard:
         claim_now(self.service)
 
     def claim_later(self, seconds: float) -> None:
-        """Lets the change source claim after a pause. Buildbot would wait for five minutes."""
+        """Schedules another claim after a pause. Buildbot would wait five minutes."""
         self._cancel_claim()
         self._claim_timer = self.service.master.reactor.callLater(seconds, self._claim_again)
 
@@ -164,7 +165,7 @@ class Guard:
         async def run() -> None:
             await self._run(poll, running.start, function, instance)
             if poll.is_broken:
-                # It does not count as finished.
+                # The poll does not count as finished.
                 raise ClaimLost(poll.claim.source)
             self._pause = 0.0
             await self._marks.settle(poll)
@@ -191,7 +192,7 @@ class Guard:
             if claim is not None:
                 poll = Poll(claim, self._marks)
                 try:
-                    # Only the owner may store state, also when it starts.
+                    # Only the owner may store state, even during activation.
                     await self._run(poll, self._activate, activate)
                 except HoldfastError as error:
                     if is_final(error) and not isinstance(error, ClaimLost):
@@ -236,8 +237,7 @@ class Guard:
                 raise
             elif not isinstance(error, defer.CancelledError):
                 note_failure(defer.fail(error), f"polling {self.service.name!r}")
-        # A broken poller remembers changes that were not added. It reads its state again when it is
-        # activated again.
+        # A broken poller remembers changes that were not added. Reactivating it reloads its state.
         if poll.failure is not None:
             note(f"{self.service.name!r} is given up, and its poll is repeated: {poll.failure}")
             self._hand_over()
@@ -251,7 +251,7 @@ class Guard:
         self.step_down()
 
     def _wind_down(self) -> None:
-        """Ends all claiming, and bounds the time for which a poll delays the deactivation."""
+        """Stops claiming, and limits how long a poll can delay the deactivation."""
         self._is_resting = True
         for running in self._running:
             running.cancel_after(self._times.limit)
@@ -271,7 +271,7 @@ class Guard:
     async def _deactivate(self) -> None:
         service = self.service
         if service._activityPollCall is not None:
-            # It is still being activated, and can be stopped after that.
+            # The service is still being activated, and can only be stopped afterwards.
             await service._activityPollDeferred
         if service.active:
             service.active = False

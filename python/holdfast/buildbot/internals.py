@@ -69,7 +69,7 @@ SHARED = (
         "schedulers.timed:NightlyTriggerable": "_lastTrigger",
         "schedulers.triggerable:Triggerable": "_waiters _buildset_complete_cb",
         "util.service:ClusteredBuildbotService": "_claimService _getServiceId",
-        # Of SQLAlchemy 2.
+        # SQLAlchemy 2.
         "/sqlalchemy:Connection": "_commit_impl",
     },
 )
@@ -101,7 +101,7 @@ LOCKS = {
 
 
 def complaint(layout: Iterable[Mapping[str, str]], sources: Iterable[Any]) -> str | None:
-    """Returns an error if a part is missing that a layout needs for these change sources."""
+    """Returns an error if Buildbot lacks a part that the layout needs for these change sources."""
     kinds = {kind.__name__ for source in sources for kind in type(source).__mro__}
     pollers = {path: names for path, names in POLLERS.items() if path.partition(":")[2] in kinds}
     missing = [one for parts in (*layout, pollers) for one in _missing(parts)]

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.cluster import Cluster
 
 CLASS_NAME = "holdfast.buildbot.Marks"
-"""Class of the objects in the cluster. They have the names of the change sources."""
+"""Class of the objects in the cluster, which are named after the change sources."""
 
 IDENTIFYING = (
     "src",
@@ -57,15 +57,15 @@ IDENTIFYING = (
     "files",
     "when_timestamp",
 )
-"""The arguments that are equal whenever the same change is read. Not the category, which may be a
-function, nor most properties, which may contain the time of reading."""
+"""The arguments that are equal whenever the same change is read. Excludes the category, which may
+be a function, and most properties, which may contain the time of reading."""
 EVENT = "event."
-"""Properties that begin so are those of an event in Gerrit, of which one change has several."""
+"""Prefix of the properties of a Gerrit event. One change has several events."""
 IDLE_POLLS_MAX = 10
-"""Inherited marks are removed after so many polls that have found and stored nothing. Such a poll
-may have failed, and Buildbot does not tell."""
+"""Inherited marks are removed after this many polls that found and stored nothing. Such a poll may
+have failed, which Buildbot does not report."""
 ATTEMPTS_MAX = 3
-"""A change that fails so often, and not for an outage of the database, is skipped."""
+"""A change is skipped after this many failures, not counting database outages."""
 
 
 class Marks:
@@ -83,7 +83,7 @@ class Marks:
         """How often each change was found since the last complete poll."""
         self._idle_polls = 0
         self._failing = ("", 0)
-        """The mark of the change that has failed last, and how often it has."""
+        """The mark of the change that failed last, and its failure count."""
         self.has_state = False
         """Whether the change source uses state in the cluster."""
 
@@ -105,7 +105,7 @@ class Marks:
             note(f"{self._source!r}: the last owner has already added {len(self._keys)} changes")
 
     def forget(self) -> None:
-        """Makes the present marks count as inherited, because the poller starts anew."""
+        """Treats the current marks as inherited, because the poller is restarting."""
         self._claim = None
 
     def next_key(self, change: Mapping[str, Any]) -> str:
@@ -152,7 +152,7 @@ class Marks:
                 return
 
     async def settle(self, poll: Poll) -> None:
-        """Removes the marks after a poll of which nothing was refused, unless it is partial."""
+        """Removes the marks after a poll, unless the poll was partial or anything was refused."""
         if poll.is_partial:
             return
         self._idle_polls += 1
@@ -184,7 +184,7 @@ def key_of(change: Mapping[str, Any]) -> str:
     if event:
         told.append(event)
     elif properties and change.get("revision") is None:
-        # Nothing else may tell such changes apart.
+        # The properties may be all that distinguishes such changes.
         told.append(properties)
     text = json.dumps(told, sort_keys=True, default=str)
     return hashlib.blake2b(text.encode(), digest_size=16).hexdigest()

@@ -38,7 +38,7 @@ class Mirror:
         self._written: dict[tuple[int, str], str] = {}
 
     async def get(self, objectid: int, key: str) -> tuple[Any, str | None]:
-        """Returns the value of a key, or ABSENT, and the write from which it was last copied."""
+        """Returns the value of a key, or ABSENT, and the write that it was last copied from."""
         copies = await self._stock.getObjectId(*COPIES)
 
         def get(conn: sa.Connection) -> tuple[Any, str | None]:
@@ -71,7 +71,7 @@ class Mirror:
         copies = await self._stock.getObjectId(*COPIES)
 
         def put(conn: sa.Connection) -> None:
-            # In this order: after a crash in between, the copy counts as out of date.
+            # The order matters: after a crash in between, the copy counts as out of date.
             self._stock.thdSetState(conn, objectid, key, value)
             self._stock.thdSetState(conn, copies, _name(objectid, key), write)
 

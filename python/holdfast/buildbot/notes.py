@@ -1,4 +1,4 @@
-"""What the plug-in writes into Buildbot's log, in lines that are marked ``[holdfast]``."""
+"""The plug-in's lines in Buildbot's log, which are marked ``[holdfast]``."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Tells an outage of the master's database from other errors.
+"""Distinguishes an outage of the master's database from other errors.
 
-Buildbot repeats a query only if SQLite is locked or MySQL has gone away. All other errors reach
-the caller, also those of a connection that is refused.
+Buildbot retries a query only if SQLite is locked or MySQL has gone away. All other errors reach the
+caller, including a refused connection.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 PAUSE_S = 1.0
-"""Pause before a database that has failed is tried again, in seconds."""
+"""Pause before retrying a failed database, in seconds."""
 _BAD_STRING = 1366
 """MySQL's code for text that a column cannot store. Some drivers call it operational."""
 _OUTAGES = (

@@ -56,7 +56,7 @@ class OwnedSources(ChangeSourcesConnector):
         return found
 
     async def _name(self, changesourceid: int) -> str | None:
-        # Without a query, so that the plug-in sees each claim, also while the database is away.
+        # Avoids a query, so that the plug-in sees every claim even while the database is down.
         for service in self.master.change_svc:
             if getattr(service, "serviceid", None) == changesourceid:
                 return str(service.name)

@@ -86,7 +86,7 @@ class OwnedState(StateConnector):
         """The copies that were changed without the cluster."""
         self._sending: defer.Deferred[None] | None = None
         self._noted: set[tuple[str, str]] = set()
-        """The objects whose use without the cluster is logged, in this outage."""
+        """The objects whose use without the cluster has been logged during this outage."""
         self._is_stopped = False
 
     def stop(self) -> None:
@@ -151,7 +151,7 @@ class OwnedState(StateConnector):
 
         def may_use_copy() -> bool:
             source = self._source(found)
-            # An owner may replace the value, and must not start from one that is out of date.
+            # An owner may replace the value, so it must not start from a stale one.
             is_owner = source is not None and self._claim_of(source) is not None
             return poll is None and (not is_owner or (objectid, key) in self._begun)
 
@@ -198,7 +198,7 @@ class OwnedState(StateConnector):
             set_here,
         )
         if poll is not None and poll.is_over and poll.found:
-            # A change source that listens has stored its progress.
+            # A listening change source has stored its progress.
             await poll.marks.clear(poll)
         return stands
 
@@ -236,7 +236,7 @@ class OwnedState(StateConnector):
         there: Callable[[], Awaitable[T]],
         here: Callable[[], Awaitable[T]],
     ) -> T:
-        """Uses the cluster; if it does not answer, the master's own database, where allowed."""
+        """Uses the cluster, and falls back to the master's own database where that is allowed."""
         name = (found.name, found.class_name)
         if not (self._is_away() and may_use_copy()):
             try:
@@ -253,7 +253,7 @@ class OwnedState(StateConnector):
         return await here()
 
     def _changed_here(self, objectid: int, key: str) -> None:
-        """Treats a value as one that was changed without the plug-in, and writes it later."""
+        """Treats a value as changed without the plug-in, and writes it to the cluster later."""
         self._begun.discard((objectid, key))
         self._mirror.changed(objectid, key)
         self._unsent.add((objectid, key))
@@ -313,7 +313,7 @@ class OwnedState(StateConnector):
         return await self._copied(objectid, key, answer, value)
 
     async def _copied(self, objectid: int, key: str, answer: Answer, mine: Any) -> Any:
-        """Copies the current value, which is ``mine`` unless the answer has another; returns it."""
+        """Copies and returns the current value: ``mine``, unless the response has another."""
         is_other = (isinstance(answer, wire.SetStateResponse) and not answer.written) or (
             isinstance(answer, wire.CreateStateResponse) and not answer.created
         )

@@ -1,17 +1,17 @@
-"""What this master owns in the cluster: its lease, its claims, its places in queues.
+"""What this master owns in the cluster: its lease, its claims and its places in queues.
 
 The lease is opened under the master's name and renewed by a thread of the client library. When it
-is lost, all claims under it are lost at the same time, and the master opens another one. Under a
-lease, the master queues for each change source that it wants, and the cluster reports when it is
-its turn; nothing is polled.
+is lost, all its claims are lost with it, and the master opens a new lease. Under a lease, the
+master queues for each change source that it wants, and the cluster notifies it when its turn comes.
+There is no polling.
 
 Invariants:
 
 - When a claim is lost, it is revoked before anything else happens.
 - A claim that is no longer wanted is released at once.
-- When another cluster replaces this one, the lease is lost, and everything starts again there.
-- Events of the watch may be older than the answer to a call: an event counts only if its revision
-  is higher than the token that is held.
+- When the cluster is replaced, the lease is lost, and the master starts over in the new cluster.
+- A watch event may be older than the response to a call, so it counts only if its revision is
+  higher than the token held.
 
 Everything runs on the reactor's thread and does not block.
 """
@@ -36,13 +36,13 @@ if TYPE_CHECKING:
     from holdfast.lease import LeaseHolder, Loss
 
 STATUS = {"layout": "separate"}
-"""What operators are told about this master."""
+"""This master's status, for operators."""
 REFUSED_S = 5.0
-"""Pause after a refused call, in seconds. It is refused until an operator changes something."""
+"""Pause after a refused call, in seconds. The refusal lasts until an operator intervenes."""
 
 
 class Owner(Protocol):
-    """Is told which change sources this master gains and loses."""
+    """Is notified when this master gains or loses a change source."""
 
     def granted(self, source: str) -> None:
         """This master now owns a change source."""
@@ -71,8 +71,8 @@ class Ownership:
     """The lease of one master, and the claims under it.
 
     Args:
-        cluster: where they are.
-        owner: is told of claims that are granted and lost.
+        cluster: the cluster that holds them.
+        owner: is notified when a claim is granted or lost.
     """
 
     def __init__(self, cluster: Cluster, owner: Owner) -> None:
@@ -89,7 +89,7 @@ class Ownership:
         self._denials: set[str] = set()
         self._is_leaving = False
         self._may_hold: defer.Deferred[None] | None = defer.Deferred()
-        """Fires when the suspension ends; None if there is none."""
+        """Fires when the suspension ends; None if not suspended."""
 
     @property
     def lease(self) -> LeaseHolder | None:
@@ -99,25 +99,25 @@ class Ownership:
 
     @property
     def is_away(self) -> bool:
-        """Whether the cluster does not answer requests for a lease."""
+        """Whether the cluster is failing to answer lease requests."""
         is_unanswered = self._first_answer is not None or self._is_in_trouble
         return self._may_hold is None and self.lease is None and is_unanswered
 
     def start(self) -> None:
-        """Starts to watch the cluster, and to hold a lease after :meth:`resume`."""
+        """Starts watching the cluster. Holds a lease only after :meth:`resume`."""
         for run in (self._hold, self._watch):
             running = defer.Deferred.fromCoroutine(self._for_ever(run))
             note_failure(running, "holding a lease and watching")
             self._running.append(running)
 
     async def settled(self, seconds: float) -> None:
-        """Waits for the first answer to a request for a lease, but not longer than ``seconds``."""
+        """Waits up to ``seconds`` for the first response to a lease request."""
         first = self._first_answer
         if first is not None:
             await _at_most(seconds, _shared(first), self._cluster.reactor)
 
     def leave(self) -> None:
-        """Prepares the end of the lease: places in queues are not given up one by one."""
+        """Prepares to end the lease, so that queues are not left one by one."""
         self._is_leaving = True
 
     def resume(self) -> None:
@@ -128,7 +128,7 @@ class Ownership:
             may_hold.callback(None)
 
     async def suspend(self) -> None:
-        """Ends the lease with all claims, and opens no other one until :meth:`resume`."""
+        """Ends the lease and all claims, and opens no new lease until :meth:`resume`."""
         if self._may_hold is None:
             self._may_hold = defer.Deferred()
         await self._end_lease(self._lease)
@@ -149,10 +149,10 @@ class Ownership:
                 note(f"the lease was not closed, and will expire: {error}")
 
     def abandon_lease(self) -> None:
-        """Ends the lease with all claims. For any thread; blocks."""
+        """Ends the lease and all claims. Blocks; may be called from any thread."""
         lease = self._lease
         if lease is not None and lease.is_live:
-            # It is over here in any case; in the cluster it expires if this fails.
+            # The lease ends locally in any case. If this call fails, it expires in the cluster.
             with contextlib.suppress(HoldfastError):
                 self._cluster.abandon(lease)
 
@@ -248,13 +248,13 @@ class Ownership:
             await task.deferLater(self._cluster.reactor, pause)
 
     def _note_trouble(self, text: str) -> None:
-        """Logs a problem once, until there is a lease again."""
+        """Logs a problem only once until the master has a lease again."""
         if not self._is_in_trouble:
             self._is_in_trouble = True
             note(text)
 
     def _note_denial(self, error: AccessDenied) -> None:
-        """Logs each reason once, until there are a lease and a watch again."""
+        """Logs each reason only once until the master has a lease and a watch again."""
         self._is_in_trouble = True
         if error.reason not in self._denials:
             self._denials.add(error.reason)
@@ -311,7 +311,7 @@ class Ownership:
             first.callback(None)
 
     def _ready(self) -> None:
-        """Queues for all change sources, once there are a lease and a watch."""
+        """Queues for all change sources, once the master has a lease and a watch."""
         if self.lease is None or not self._is_watching:
             return
         self._answer_first()
@@ -337,7 +337,7 @@ class Ownership:
             except LeaseLost:
                 return
             except OtherCluster:
-                # Another cluster has replaced the one that the id is of.
+                # The id belongs to a cluster that has been replaced.
                 wish.source_id = None
             except Refused as error:
                 note(f"no place in the queue for {wish.source!r}: {error}")
@@ -368,7 +368,7 @@ class Ownership:
             self._owner.granted(source)
 
     def _give_back(self, source: str, fence: Fence, lease: LeaseHolder) -> None:
-        """Releases a claim in the background; retries until it is wanted again or has ended."""
+        """Releases a claim in the background. Retries until the claim ends or is wanted again."""
 
         async def give_back() -> None:
             while source not in self._wishes and self.lease is lease:
@@ -407,7 +407,7 @@ class Ownership:
         lease = self.lease
         wish = self._wishes.get(change.source)
         if wish is not None and wish.claim is not None:
-            # Events from before the claim do not concern it.
+            # Ignore events that are older than the claim.
             held = wish.claim.fence.token
             if change.revision > held and change.fence.token != held:
                 self._drop(wish)
@@ -421,7 +421,7 @@ class Ownership:
 
 
 async def _at_most(seconds: float, deferred: defer.Deferred[None], reactor: Any) -> None:
-    """Waits for a Deferred, but not longer than ``seconds``."""
+    """Waits up to ``seconds`` for a Deferred."""
     deferred.addTimeout(seconds, reactor)
     try:
         await deferred
@@ -430,7 +430,7 @@ async def _at_most(seconds: float, deferred: defer.Deferred[None], reactor: Any)
 
 
 def _shared(deferred: defer.Deferred[None]) -> defer.Deferred[None]:
-    """Returns another Deferred that fires with the first one and can be cancelled alone."""
+    """Returns a Deferred that fires with the given one but can be cancelled separately."""
     other: defer.Deferred[None] = defer.Deferred()
 
     def fire(_result: None) -> None:

@@ -1,12 +1,12 @@
-"""Passes a request to poll, such as that of ``/change_hook/poller``, to the change source's owner.
+"""Forwards a poll request, such as from ``/change_hook/poller``, to the change source's owner.
 
 Buildbot calls ``force()`` on the master that receives the request, and an inactive poller ignores
-the call. Here it writes the request to the cluster instead: one object has a key for each change
-source. All masters watch that object. The master on which the change source is active polls, and
-replaces the request with null unless a newer one has arrived.
+the call. With the plug-in, the call writes the request to the cluster instead, in an object with
+one key per change source. All masters watch that object. The master on which the change source is
+active polls, and replaces the request with null unless a newer one has arrived.
 
 So a request waits in the cluster until there is an owner, and requests that wait together cause one
-poll. While the cluster is away, they wait in the master's memory: one for each change source.
+poll. While the cluster is down, the master keeps one request per change source in memory.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class PollRequests:
         self._cluster = cluster
         self._reactor = cluster.reactor
         self._services: dict[str, tuple[Any, Callable[[], Any]]] = {}
-        """The pollers with their own ``force``, by name."""
+        """The pollers with their original ``force``, by name."""
         self._waiting: dict[str, int] = {}
         """The revisions of the requests in the cluster, by change source."""
         self._unsent: dict[str, int | None] = {}
@@ -145,7 +145,7 @@ class PollRequests:
         if served is not None:
             await cluster.replace_value(object_id, source, SERVED, served)
             return
-        # Each value differs, because writing an equal one would not be seen.
+        # Each value is unique, because rewriting the same value would go unnoticed.
         value = json.dumps({"master": cluster.master_name, "id": uuid.uuid4().hex}).encode()
         written = await cluster.replace_value(object_id, source, value, None)
         if not written.written:

@@ -46,9 +46,9 @@ class _Times:
     service: Any
     finished_at: float | None = None
     is_news: bool = False
-    """Whether ``finished_at`` is not written yet. If it is, the stored one may be newer."""
+    """Whether ``finished_at`` is still unwritten. Once written, the stored value may be newer."""
     overdue: list[float] = field(default_factory=list)
-    """The starts of polls that are overdue and still run."""
+    """The start times of overdue polls that are still running."""
     written_at: float = -math.inf
     object_id: int | None = None
 
@@ -100,7 +100,7 @@ class PollTimes:
                 self._write_at(service.name, -math.inf)
 
     def activated(self, service: Any) -> None:
-        """Records this master as the owner. That ends the warning about an earlier poll."""
+        """Records this master as the owner, which clears the warning about an earlier poll."""
         self._of(service)
         self._write_at(service.name, -math.inf)
 
@@ -139,7 +139,7 @@ class PollTimes:
             source = min(self._due, key=self._due.__getitem__)
             wait = self._due[source] - self._reactor.seconds()
             if wait > 0:
-                # Not longer, because an urgent record may arrive meanwhile.
+                # Cap the delay, because an urgent record may arrive meanwhile.
                 await task.deferLater(self._reactor, min(wait, BRIEF_S / 2))
                 continue
             del self._due[source]
@@ -194,7 +194,7 @@ class PollTimes:
 
 
 def _decoded(text: bytes) -> dict[str, Any]:
-    """Returns a stored record; an empty one if the value is malformed, so that it is replaced."""
+    """Decodes a stored record. A malformed one is returned as empty, so that it is replaced."""
     try:
         record = json.loads(text)
     except ValueError:

@@ -38,7 +38,7 @@ HASH_DIGITS = 40
 
 
 class Poller:
-    """Adapts one change source. Most need nothing, and use this class itself.
+    """Adapts one change source. Most need no adaptation and use this base class.
 
     The coroutines run in the context of a poll, so that they can store state.
     """
@@ -50,7 +50,7 @@ class Poller:
         """Called before Buildbot activates the change source, which this master owns."""
 
     async def polled(self) -> None:
-        """Called after a poll of which nothing was refused."""
+        """Called after a poll in which nothing was refused."""
 
     def receivers(self) -> list[tuple[Any, str]]:
         """Returns the callbacks that handle events and store progress, as object and attribute."""
@@ -64,10 +64,10 @@ class _Gerrit(Poller):
     """Stores the hashes of the last events together with their time.
 
     Buildbot stores them only when the change source is deactivated, and deletes them if no event
-    has arrived since it was activated. The last event would then be added again.
+    has arrived since its activation. The last event would then be added again.
 
-    It also stores the time of an event before it adds the change, and would drop the change if the
-    cluster or the database does not answer. Events come only once.
+    Buildbot also stores the time of an event before it adds the change, and would drop the change
+    if the cluster or the database does not answer. Each event is delivered only once.
     """
 
     def __init__(self, service: Any) -> None:
@@ -95,11 +95,12 @@ class _Gerrit(Poller):
         service._last_second_event_hashes = hashes
         service._last_second_events.clear()
         service._queued_stream_events.clear()
-        # After a deactivation it keeps its cancelled timer, and fails on each line of the stream.
+        # After a deactivation, the watchdog keeps its cancelled timer and fails on every stream
+        # line.
         service._stream_activity_watchdog._delayed_call = None
 
     async def _insist(self, receive: Callable[[Any], Any], event: Any) -> Any:
-        """Handles an event; waits for the database for as long as the change source is active."""
+        """Handles an event, waiting for the database as long as the change source is active."""
         service = self.service
         is_first = True
         while True:
@@ -134,7 +135,7 @@ class _Gerrit(Poller):
 
 
 class _Git(Poller):
-    """Stores ancestors of the commits in ``lastRev``, and uses them for those the clone lacks."""
+    """Stores ancestors of the commits in ``lastRev``, to stand in for commits the clone lacks."""
 
     def __init__(self, service: Any) -> None:
         super().__init__(service)
@@ -159,7 +160,7 @@ class _Git(Poller):
         del self.service.reconfigService
 
     async def _keep_last(self, *args: Any, **kwargs: Any) -> None:
-        """Each reconfiguration empties ``lastRev``, and a running poll then skips its commits."""
+        """Keeps ``lastRev``: a reconfiguration clears it, so a running poll would skip commits."""
         service, last = self.service, self.service.lastRev
 
         def restore() -> None:
@@ -167,7 +168,7 @@ class _Git(Poller):
                 service.lastRev = last
 
         reconfiguring = maybeDeferred(self._reconfigure, *args, **kwargs)
-        # Also before it ends: with another interval, it waits for the poll.
+        # Restore before it finishes, too: if the interval changed, it waits for the poll.
         restore()
         await reconfiguring
         restore()
@@ -240,7 +241,7 @@ class _Numbered(Poller):
         state = self.service.master.db.state
         self._stored = await state.getState(await self._object(), "last_change", None)
         known = [last for last in (self._stored, self._last) if last is not None]
-        # Not the poller's own value: the changes up to it may have been refused.
+        # Ignore the poller's own value: the changes up to it may have been refused.
         self.service.last_change = self._last = max(known, default=None)
 
     async def polled(self) -> None:
@@ -281,7 +282,7 @@ class _Mercurial(Poller):
         return str(node)
 
     async def _translate(self, branch: str, number: str) -> None:
-        """Replaces a number that was stored without the plug-in, and is valid in this clone."""
+        """Replaces a revision number that was stored without the plug-in and is valid here."""
         found = await self._list(f"present({number})")
         if found:
             await self.service._setCurrentRev(found[0][1], branch)

@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from buildbot.util.service import ClusteredBuildbotService
 
 LIMITS_MAX = 10
-"""A poll is cancelled when it has run so many times ``poll_limit``. Until then it may finish a
-first clone, which the next poll can use."""
+"""A poll is cancelled after this multiple of ``poll_limit``. Until then it may finish a first
+clone, which the next poll can use."""
 
 
 class RunningPoll:
@@ -35,13 +35,13 @@ class RunningPoll:
         return self._polling
 
     def cancel_after(self, seconds: float) -> None:
-        """Cancels the poll when it has run for so long."""
+        """Cancels the poll once it has run for the given time."""
         self.end()
         left = max(0.0, self._began + seconds - self._reactor.seconds())
         self._timer = self._reactor.callLater(left, self._cancel)
 
     def end(self) -> None:
-        """Forgets the time to cancel."""
+        """Clears the cancellation timer."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 

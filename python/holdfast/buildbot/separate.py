@@ -1,13 +1,13 @@
-"""The layout with a database for each master: the masters share their change sources.
+"""The layout with one database per master, in which the masters share their change sources.
 
-Buildbot starts its services before its change sources and schedulers. So when these ask for their
-claims and their state, the plug-in answers. If a reconfiguration adds the plug-in, running change
-sources stop and claim again, in the cluster; if it removes the plug-in, they claim again in the
-master's own database. The same happens when another master appears in that database, or leaves it.
+Buildbot starts its services before its change sources and schedulers, so the plug-in is in place
+when those ask for their claims and state. If a reconfiguration adds the plug-in, running change
+sources stop and claim again in the cluster. If it removes the plug-in, they claim again in the
+master's own database. The same happens when another master joins or leaves that database.
 
 The plug-in replaces ``master.db.changesources``, ``master.db.state``, ``master.db.pool.do``, and
-both methods called ``addChange``. It does not replace ``db.masters`` and ``db.schedulers``, because
-local tables refer to their ids.
+both ``addChange`` methods. It does not replace ``db.masters`` and ``db.schedulers``, because local
+tables refer to their ids.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Separate:
             self._guards[source].step_down()
 
     async def start(self) -> None:
-        """Starts to share change sources. Waits for the cluster for at most 4 seconds."""
+        """Starts sharing change sources. Waits up to 4 seconds for the cluster."""
         master = self.master
         self._guards: dict[str, Guard] = {}
         self._is_in_place = False
@@ -97,7 +97,7 @@ class Separate:
         await self._database.look()
         self._database.start()
         if self._database.use is Use.OWN:
-            # Buildbot has marked masters inactive that have been silent for 10 minutes.
+            # Buildbot has marked the masters that were silent for 10 minutes as inactive.
             self._replacing = defer.Deferred.fromCoroutine(self._replace_others())
             note_failure(self._replacing, "taking over from other masters")
             self._ownership.resume()
@@ -109,7 +109,7 @@ class Separate:
     async def stop(self) -> None:
         """Stops after the change sources, and releases them."""
         self._database.stop()
-        # It may wait for the lock that the caller holds.
+        # It may be waiting for the lock that the caller holds.
         self._adapting.cancel()
         self._replacing.cancel()
         if self.master.running:
@@ -195,7 +195,7 @@ class Separate:
             note_failure(self._adapting, "doing what the database asks for")
 
     async def _adapt(self) -> None:
-        """Reacts to the state of the master's database, until it no longer changes."""
+        """Reacts to the state of the master's database, until that state is stable."""
         use = None
         while use is not self._database.use:
             use = self._database.use
@@ -220,7 +220,7 @@ class Separate:
         await self._cluster.describe(STATUS)
 
     async def _replace_others(self) -> None:
-        """Takes over from masters that are gone; retries while the database counts as own."""
+        """Takes over from dead masters. Retries as long as this master has the database alone."""
         while self._database.use is Use.OWN:
             try:
                 await crashed.replace(self.master, self._database.crashed)
@@ -261,13 +261,13 @@ class Separate:
             # The plug-in could not stop it.
             what = f"{source} is no change source of this configuration"
             raise ChangeSourceAlreadyClaimedError(what)
-        # Another master may have started on this database, and poll already.
+        # Another master may have started on this database and already be polling.
         has_answered = await self._database.look()
         if not self._is_in_place or self._database.use is Use.SHARED:
             raise ChangeSourceAlreadyClaimedError(f"{source} is left to Buildbot's own rules")
         guard = self._guard(service)
         if not has_answered:
-            # It could not add changes. It queues again when the database answers.
+            # This master could not add changes. It queues again when the database answers.
             self._give_up(source)
             guard.claim_later(PAUSE_S)
             raise ChangeSourceAlreadyClaimedError(f"{source} waits for this master's database")
@@ -282,7 +282,7 @@ class Separate:
             await self._ownership.withdraw(source)
 
     def _give_up(self, source: str) -> None:
-        """Revokes a claim at once, and releases it in the background; or leaves the queue."""
+        """Revokes a claim at once and releases it in the background, or leaves the queue."""
         withdrawing = defer.Deferred.fromCoroutine(self._ownership.withdraw(source))
         note_failure(withdrawing, f"giving up {source!r}")
 

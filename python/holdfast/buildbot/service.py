@@ -37,21 +37,22 @@ class Holdfast(BuildbotService):
     """Lets Buildbot masters fail over to each other, through a cluster.
 
     Args:
-        endpoints: nodes of the cluster, as ``'host:port,host:port'`` or a list; one that answers is
-            enough. None: those in ``HOLDFAST_ENDPOINTS``, else those in the credential file.
+        endpoints: nodes of the cluster, as ``'host:port,host:port'`` or a list. One reachable node
+            is enough. None: use ``HOLDFAST_ENDPOINTS``, or else the credential file.
         credential: the path of the credential file for a secured cluster, relative to the master's
-            directory. None: ``HOLDFAST_CREDENTIAL``, else plain text.
-        namespace: masters that share change sources use the same one. None: the only one of the
-            credential, else ``default``.
-        master_name: the master's name in the cluster, different for each master. None: Buildbot's
-            name for it, which is its host and directory.
+            directory. None: use ``HOLDFAST_CREDENTIAL``, or else plain text.
+        namespace: masters that share change sources use the same namespace. None: the credential's
+            namespace if it has only one, or else ``default``.
+        master_name: the master's unique name in the cluster. None: Buildbot's name for the master,
+            which is its host and directory.
         lease: how long a dead master keeps its change sources, in seconds: 0.5 to 86,400.
         watchdog: the master gives up its change sources when its reactor or its database has not
-            responded for so many seconds. 0: never.
-        poll_limit: a change source moves to another master when a poll has run for so many
-            seconds. None: it stays, and the poll is reported after 600 seconds.
-        database: ``'separate'`` if each master has its own database; they then share their change
-            sources. ``'shared'`` if all use one; schedulers and builds then fail over, too.
+            responded for this many seconds. 0: never.
+        poll_limit: a change source moves to another master when a poll has run for this many
+            seconds. None: it does not move, and the poll is reported after 600 seconds.
+        database: ``'separate'`` if each master has its own database; the masters then share their
+            change sources. ``'shared'`` if all use one database; schedulers and builds then fail
+            over, too.
         build_grace: how long a silent master keeps its locks, and on a shared database its builds,
             after its lease has ended, in seconds: 0 to 86,400.
     """
@@ -74,7 +75,7 @@ class Holdfast(BuildbotService):
         database: str = "separate",
         build_grace: float | None = None,
     ) -> None:
-        """Checks the arguments, without a connection."""
+        """Checks the arguments without connecting."""
         super().checkConfig()
         nodes = endpoints.split(",") if isinstance(endpoints, str) else endpoints or ()
         if endpoints is not None and not list(nodes):
@@ -115,7 +116,7 @@ class Holdfast(BuildbotService):
                 )
 
     def reconfigService(self, *args: Any, **kwargs: Any) -> defer.Deferred[None]:  # noqa: N802
-        """Applies new settings. Only the shared layout gets any while it runs."""
+        """Applies new settings. Only the shared layout can change settings while running."""
         self._config_args, self._config_kwargs = args, kwargs
         if self.layout is not None and not isinstance(self.layout, Separate):
             return defer.Deferred.fromCoroutine(self.layout.reconfigure(self.settings()))
@@ -133,7 +134,7 @@ class Holdfast(BuildbotService):
         )
 
     def startService(self) -> defer.Deferred[None]:  # noqa: N802
-        """Starts the plug-in. Waits for the cluster for at most 4 seconds."""
+        """Starts the plug-in. Waits up to 4 seconds for the cluster."""
         return defer.Deferred.fromCoroutine(self._start())
 
     def stopService(self) -> defer.Deferred[None]:  # noqa: N802
@@ -158,7 +159,7 @@ class Holdfast(BuildbotService):
         return self._separate().release(source)
 
     async def start_layout(self, master: BuildMaster) -> None:
-        """Starts the layout, unless it runs. A shared one starts before this service does."""
+        """Starts the layout if it is not running. The shared layout starts before this service."""
         if self.layout is not None:
             return
         if self.is_shared:
@@ -200,7 +201,7 @@ def _check_layout(database: Any, build_grace: Any) -> None:
 
 
 def _shown(database: Any) -> str:
-    """A URL in this place may contain a password."""
+    """A URL given here may contain a password."""
     return "a URL, which belongs into c['db']" if "://" in str(database) else repr(database)
 
 

@@ -31,14 +31,14 @@ from holdfast.buildbot.mirror import COPIES
 from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
 
 CLUSTER_ID = "buildbot-sql"
-"""What stands for the cluster in an export that is from a database."""
+"""The cluster id used in an export from a database."""
 
 _ROWS_AT_ONCE = 1000
-"""How many rows of a result are in memory."""
+"""How many rows of a result are held in memory at once."""
 
 
 class SqlError(Exception):
-    """Rows cannot be moved: ``code`` names a section of the runbook."""
+    """Rows cannot be moved. ``code`` names a section of the runbook."""
 
     def __init__(self, code: str, what: str, cause: str, help: str) -> None:  # noqa: A002
         super().__init__(f"{what}: {cause}")
@@ -48,15 +48,15 @@ class SqlError(Exception):
         self.help = help
 
     def text(self) -> str:
-        """As the command prints it: three lines, whatever the values in them hold."""
+        """The error as the command prints it: always three lines, whatever the values contain."""
         parts = {f"error[{self.code}]": self.what, "  cause": self.cause, "   help": self.help}
         return "\n".join(f"{name}: {' '.join(part.split())}" for name, part in parts.items())
 
 
 def read_rows(connection: sa.Connection) -> Iterator[Row]:
-    """All rows that are moved, an object's state behind it.
+    """Yields all rows to be moved. Each object is followed by its state.
 
-    They are of one moment if the connection is in a transaction that sees one. Blocks.
+    The rows are consistent if the connection is in a snapshot transaction. Blocks.
     """
     masters, sources = Model.masters.c, Model.changesources.c
     for row in _select(connection, sa.select(masters.id, masters.name, masters.last_active)):
@@ -67,7 +67,7 @@ def read_rows(connection: sa.Connection) -> Iterator[Row]:
     objects, state = Model.objects.c, Model.object_state.c
     columns = (objects.id, objects.name, objects.class_name, state.name, state.value_json)
     joined = Model.objects.outerjoin(Model.object_state, state.objectid == objects.id)
-    # Which of the values are copies of the cluster's says nothing elsewhere.
+    # The record of which values are copies from the cluster is meaningless elsewhere.
     moved = sa.select(*columns).select_from(joined).where(objects.class_name != COPIES[1])
     last = None
     for row in _select(connection, moved, state.name):
@@ -80,7 +80,7 @@ def read_rows(connection: sa.Connection) -> Iterator[Row]:
 
 
 def _select(connection: sa.Connection, query: sa.Select[Any], *then: Any) -> Any:
-    """The rows in the order of their first column; no more than a part of them is in memory."""
+    """Yields the rows ordered by their first column, without loading them all into memory."""
     first, *_ = query.selected_columns
     ordered = query.order_by(first, *then).execution_options(yield_per=_ROWS_AT_ONCE)
     return connection.execute(ordered)
@@ -102,10 +102,10 @@ def _refuse_orphans(connection: sa.Connection) -> None:
 
 
 class RowWriter:
-    """Writes rows into a database; what is there already is passed over.
+    """Writes rows to a database, skipping those that already exist.
 
-    A row that contradicts what is there raises ``SqlError``; of values, ``overwrite`` makes the
-    row's one win. Nothing is committed here. Blocks.
+    A row that conflicts with an existing one raises ``SqlError``, except that ``overwrite`` lets a
+    new value replace the old one. Does not commit. Blocks.
     """
 
     def __init__(self, connection: sa.Connection, *, overwrite: bool) -> None:
@@ -119,7 +119,7 @@ class RowWriter:
         self.ungrouped = 0
 
     def write(self, line: int, row: Row) -> None:
-        """Writes a row; ``line`` says in errors where it stands."""
+        """Writes a row. ``line`` is its line number, for errors."""
         try:
             self.written += self._write(row)
         except _Clash as clash:
@@ -173,9 +173,9 @@ class RowWriter:
         return {row.name: row.value_json for row in self._connection.execute(query)}
 
     def end(self) -> None:
-        """Makes ids that the database gives out later higher than those written."""
+        """Ensures that the ids the database assigns later are higher than those written."""
         if self._connection.dialect.name != "postgresql":
-            return  # SQLite and MySQL take the highest id there is.
+            return  # SQLite and MySQL continue from the highest existing id.
         for table in (Model.masters, Model.changesources, Model.objects):
             sequence = sa.func.pg_get_serial_sequence(table.name, "id")
             highest = sa.select(sa.func.max(table.c.id)).scalar_subquery()
@@ -191,7 +191,7 @@ class _Clash(Exception):
 
 
 class _Named:
-    """A table of rows that have an id and a name, each unique."""
+    """A table whose rows have a unique id and a unique name."""
 
     def __init__(self, connection: sa.Connection, table: Any, *more: Any) -> None:
         self._connection = connection
@@ -202,7 +202,7 @@ class _Named:
         self._ids = {name: id_ for id_, name in self._names.items()}
 
     def add(self, id_: int, name: tuple[str, ...], **more: object) -> bool:
-        """Whether the row was not there; raises ``_Clash`` if another one is in its place."""
+        """Returns whether the row is new. Raises ``_Clash`` if it conflicts with another row."""
         if self._names.get(id_) == name:
             return False
         row = self._row(id_, name)
@@ -239,11 +239,11 @@ def _shown(text: str) -> str:
 
 @contextmanager
 def connect(url: str, *, to_write: bool) -> Iterator[sa.Connection]:
-    """A connection to Buildbot's database, in a transaction that sees it as of one moment.
+    """Connects to Buildbot's database and opens a transaction with a consistent snapshot.
 
-    The transaction is committed at the end, and rolled back if there is an exception. ``url`` is
-    what ``c['db']['db_url']`` says; paths are relative to the current directory. Raises
-    ``SqlError`` for whatever the database says.
+    The transaction is committed at the end, or rolled back on an exception. ``url`` is the value of
+    ``c['db']['db_url']``; paths are relative to the current directory. Any database error is raised
+    as ``SqlError``.
     """
     engine = _engine(url)
     try:
@@ -262,7 +262,7 @@ def _engine(url: str) -> sa.Engine:
         _refuse_missing(sa.engine.make_url(url))
         return enginestrategy.create_engine(url, basedir=os.getcwd())
     except (sa.exc.SQLAlchemyError, ImportError, TypeError) as error:
-        # Not a URL; a driver that is not installed; an argument that Buildbot does not take.
+        # An invalid URL, a missing driver, or an argument that Buildbot does not accept.
         raise _unusable("open the database", error) from error
 
 
@@ -277,7 +277,7 @@ def _unusable(act: str, error: Exception) -> SqlError:
 
 
 def _refuse_missing(url: sa.URL) -> None:
-    """SQLite would make an empty one."""
+    """Refuses a missing database file, because SQLite would create an empty one."""
     if not url.drivername.startswith("sqlite"):
         return
     path = os.path.join(os.getcwd(), (url.database or "") % {"basedir": os.getcwd()})
@@ -292,7 +292,7 @@ def _refuse_missing(url: sa.URL) -> None:
 
 def _begin(connection: sa.Connection, *, to_write: bool) -> None:
     if connection.dialect.name == "sqlite":
-        # Python's driver begins a transaction at the first change only, not for reading.
+        # Python's driver begins a transaction only on the first write, not on reads.
         connection.exec_driver_sql("BEGIN IMMEDIATE" if to_write else "BEGIN")
     else:
         connection.execution_options(isolation_level="REPEATABLE READ")
@@ -308,7 +308,7 @@ def read(url: str, out: BinaryIO) -> None:
 
 
 def write(url: str, source: BinaryIO, *, overwrite: bool) -> RowWriter:
-    """Takes an export into a database, all of it or nothing; raises ``SqlError``. Blocks."""
+    """Imports an export into a database atomically; raises ``SqlError``. Blocks."""
     try:
         with connect(url, to_write=True) as connection:
             writer = RowWriter(connection, overwrite=overwrite)

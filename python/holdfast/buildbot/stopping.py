@@ -17,7 +17,7 @@ from holdfast.buildbot.shared.patches import Patches
 def finish_as(build: Any, results: int, why: str) -> None:
     """Sets the result and the state of a build that is about to be stopped.
 
-    A build that was stopped before keeps its own: one that a user has stopped stays cancelled.
+    A build that was already stopped keeps its result, so one that a user stopped stays cancelled.
     """
 
     def finish(stock: Callable[..., Any], _text: Any, _results: int) -> Any:

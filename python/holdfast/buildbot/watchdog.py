@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from twisted.internet import defer
 
 LOOKS = 10
-"""The number of checks without a sign of the reactor after which it counts as dead."""
+"""The reactor counts as dead after this many checks without a response."""
 
 
 class Watchdog:
@@ -24,8 +24,8 @@ class Watchdog:
 
     Args:
         reactor: the reactor.
-        limit: the time without a sign of the reactor, in seconds, after which ``bite`` is called.
-            0: never.
+        limit: how long the reactor may be unresponsive before ``bite`` is called, in seconds. 0: no
+            limit.
         bite: called on the watchdog's thread, repeatedly until the reactor responds.
     """
 
@@ -54,7 +54,7 @@ class Watchdog:
         return None
 
     def _watch(self) -> None:
-        # Checks are counted, not seconds: a suspended process does not check either.
+        # Count checks instead of seconds, so that time spent suspended does not count.
         while not self._is_over.wait(self._period):
             self._looks += 1
             if self._looks > LOOKS:

@@ -1,4 +1,4 @@
-"""Connections to no node, and suites that run both in plain text and over TLS.
+"""Connections to mock peers, and suites that run both in plain text and over TLS.
 
 Over TLS the fixtures are secured clusters, and ``HOLDFAST_CREDENTIAL`` names the admin's file.
 """
@@ -33,7 +33,7 @@ def is_secured() -> bool:
 
 @pytest.fixture
 def pair(is_secured: bool, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
-    """A connection whose other end the test is; it is not probed, so that nothing comes unasked."""
+    """A connection whose peer is the test. Probes are off, so nothing unexpected arrives."""
     monkeypatch.setattr(http2, "PROBE_SECONDS", 3600.0)
     pair = connected(is_secured=is_secured)
     yield pair

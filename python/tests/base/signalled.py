@@ -1,4 +1,4 @@
-"""A program that makes calls without a pause, and says what each signal has done to it.
+"""A program that makes calls continuously, and reports the effect of each signal.
 
 Usage: ``python signalled.py FLAVOUR ENDPOINTS NAMESPACE``.
 """
@@ -64,7 +64,7 @@ def connect():
 
 CALLS = [write_and_read, update, transact, save, hold, watch, connect]
 calls = itertools.cycle(CALLS)
-# A handler makes no transaction, which would wait a second for the one that it interrupts.
+# Handlers avoid transactions, which would wait a second for the interrupted one.
 calls_in_handler = itertools.cycle([write_and_read, save, hold])
 
 
@@ -86,7 +86,7 @@ def call_with_asyncio():
         while True:
             await state.add(object_id, "added")
 
-    # Python ignores what a handler raises inside a finalizer, such as that of the last loop.
+    # Python ignores a handler's exception inside a finalizer, such as the previous loop's.
     gc.collect()
     # `asyncio.run` would turn Ctrl-C into a cancellation.
     asyncio.new_event_loop().run_until_complete(call())

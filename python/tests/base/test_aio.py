@@ -1,4 +1,4 @@
-"""The asyncio flavour: the same operations, cancelled and interleaved as asyncio has it."""
+"""The asyncio flavour: the same operations, with asyncio's cancellation and interleaving."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from tests.support.scale import HANG, NEVER, bound, lasting, report, scale
 
 @pytest.fixture
 def run(cluster, namespace):
-    """Runs a coroutine function with a client, in an event loop of its own."""
+    """Runs a coroutine function with a client, in a new event loop."""
 
     def run(function):
         async def main():
-            # Thousands of calls at a time wait for each other.
+            # Thousands of concurrent calls delay each other.
             async with aio.Client(cluster.endpoints, namespace=namespace, deadline=HANG) as client:
                 await function(client)
 
@@ -53,7 +53,7 @@ def test_operations_are_awaited(run):
     run(check)
 
 
-# S4: the program's own function runs on its event loop, be it a coroutine function or not.
+# S4: the user's function runs on the user's event loop, whether or not it is a coroutine function.
 def test_functions_of_the_program_run_on_its_loop(run):
     async def check(client):
         loop = asyncio.get_running_loop()
@@ -92,7 +92,7 @@ def test_many_calls_are_under_way_at_a_time(run):
     run(check)
 
 
-# G5: a write that is cancelled is given up, and the next ones go on.
+# G5: a cancelled write is abandoned, and later writes proceed.
 def test_cancelled_write_is_given_up(hidden_cluster, namespace):
     async def check():
         async with aio.Client(hidden_cluster.endpoints, namespace=namespace) as client:
@@ -116,7 +116,7 @@ def test_cancelled_call_loses_nothing_that_has_arrived(run):
         async with await client.watch(StateFilter(object_id)) as watch:
             waiting = asyncio.ensure_future(watch.next())
             await asyncio.sleep(0)
-            # It arrives while the event loop does not run.
+            # The response arrives while the event loop is not running.
             task.start(client.state._core.set(object_id, "key", b"1")).result(HANG)
             wait_until(lambda: watch._core._received, "a change arrives")
             waiting.cancel()
@@ -204,7 +204,7 @@ def test_cancelled_wait_leaves_the_queue(run):
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await waiting
-        # It leaves behind the program's back, but before anything that comes later.
+        # The caller leaves the queue in the background, but before any later call.
         await owner.release(fence)
         while (await client.changesources.get(source)).claimant is not None:
             await asyncio.sleep(0.01)

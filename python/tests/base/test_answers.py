@@ -1,4 +1,4 @@
-"""Statuses as nodes make them, read back: what they say of one copy, and of all others (G5)."""
+"""Decoding node statuses: what each says about one attempt, and about all others (G5)."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_header_and_fields_come_apart():
     )
 
 
-# Whatever comes over the wire, damaged or not, is at worst no details.
+# At worst, damaged data from the wire decodes as no details.
 def test_damaged_details_are_no_details():
     sound = encoded_status(5, "UNKNOWN_OBJECT", "holdfast", {"applied": "no"})
     assert details.error_info(sound).reason == "UNKNOWN_OBJECT"

@@ -1,4 +1,4 @@
-"""Wrong types are named, times of 0 try once, and a used client can be pickled."""
+"""Type errors name the wrong type, a time-out of 0 tries once, and a used client pickles."""
 
 from __future__ import annotations
 

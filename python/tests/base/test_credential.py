@@ -1,4 +1,4 @@
-"""Credential files and handshakes, on mock servers: who gets the token, and who never does (A4)."""
+"""Credential files and handshakes, on mock servers: which servers receive the token (A4)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def node():
 
 @pytest.fixture
 def file(node, tmp_path, monkeypatch):
-    """A credential for ``node``, which has all the time to answer."""
+    """A credential for ``node``, which gets ample time to answer."""
     monkeypatch.setattr("holdfast._engine.endpoint.CONNECT_SECONDS", HANG)
     monkeypatch.delenv("HOLDFAST_ENDPOINTS", raising=False)
     path = tmp_path / "ci.credential"
@@ -174,7 +174,7 @@ def test_plain_cluster_is_not_trusted(cluster, file):
             call()
 
 
-# G5: the silent one may be of the right cluster.
+# G5: the silent node may belong to the right cluster.
 def test_one_untrusted_node_is_no_refusal(cluster, file):
     endpoints = [cluster.endpoints[0], *Credential.read(str(file)).endpoints]
     client = Client(endpoints, credential=file, deadline=expiring(0.5))

@@ -1,4 +1,4 @@
-"""Docstrings are complete for somebody who has installed the package, and nothing else."""
+"""Docstrings make sense to a user who has only the installed package."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ import holdfast.stm
 
 PACKAGE = Path(holdfast.__file__).parent
 ELSEWHERE = re.compile(r"\bdocs/|\([A-Z]\d*(?:, [A-Z]\d*)*\)|\b[A-Z]\d promises\b")
-"""Files of the repository, and rules of its docs/semantics*.md by their numbers."""
+"""Matches repository files, and rule numbers from docs/semantics*.md."""
 
 
 def docstrings(path: Path) -> list[str]:
-    """All texts that stand alone, also those below attributes."""
+    """Returns all docstrings, including those of attributes."""
     return [
         node.value.value
         for node in ast.walk(ast.parse(path.read_text("utf-8")))
@@ -33,14 +33,14 @@ def docstrings(path: Path) -> list[str]:
 
 @pytest.mark.parametrize("module", [holdfast.persistence, holdfast.stm], ids=lambda m: m.__name__)
 def test_examples_run(module, cluster, namespace, monkeypatch) -> None:
-    """The indented blocks behind ``::``, as one program."""
+    """Runs the indented blocks after ``::`` as one program."""
     blocks = re.findall(r"::\n\n((?:    .*\n|\n)+)", module.__doc__)
     assert blocks
     program = textwrap.dedent("".join(blocks))
     program = program.replace("127.0.0.1:7480,127.0.0.1:7490", cluster.text)
     assert "127.0.0.1:7480" not in program
     monkeypatch.setenv("HOLDFAST_NAMESPACE", namespace)
-    # A module, so that what its classes make can be pickled.
+    # Use a module, so that instances of the example's classes can be pickled.
     example = types.ModuleType("example")
     monkeypatch.setitem(sys.modules, "example", example)
     exec(program.replace("/jobs", f"/{namespace}"), vars(example))

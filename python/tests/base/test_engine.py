@@ -1,4 +1,4 @@
-"""Calls come to one certain outcome, whatever happens to nodes and connections (G3, G4, G5)."""
+"""Calls reach one definite outcome, whatever happens to nodes and connections (G3, G4, G5)."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def _set(object_id, name, value, namespace):
 
 
 def _connect_to_all(client):
-    """So that proxies hold copies of a call, and not handshakes."""
+    """Connects first, so that the proxies hold call attempts instead of handshakes."""
 
     def all_answer():
         with contextlib.suppress(Unavailable):
@@ -55,7 +55,7 @@ def _connect_to_all(client):
 
 
 def _has_call(client, proxy):
-    """Whether a call through this proxy waits for its answer. Held bytes may be just a probe."""
+    """Whether a call through this proxy awaits its response. Held bytes may be just a probe."""
     link = client.engine.runtime.pool.at(proxy.address).link
     return link and link.pipeline._exchange and link.pipeline._exchange.owed
 
@@ -116,7 +116,7 @@ def test_unreachable_cluster_definitely_applied_nothing():
     ]
 
 
-# G5: what an endpoint did before it fell silent may be the cause, and is not lost.
+# G5: an endpoint's error from before it fell silent may be the cause, so it is kept.
 def test_silence_does_not_hide_what_happened_before():
     with socket.create_server(("127.0.0.1", 0)) as node, ThreadPoolExecutor() as pool:
         client = Client(f"127.0.0.1:{node.getsockname()[1]}", deadline=expiring(1))
@@ -143,7 +143,7 @@ def test_lost_replies_are_an_unknown_outcome(behind, hidden_cluster):
     assert client.state.get(object_id, "key").value == b"1"
 
 
-# G5: so has a write sent before the connection broke, although no node is reachable.
+# G5: so does a write sent before the connection broke, even though no node is reachable.
 def test_broken_connections_are_an_unknown_outcome(behind, hidden_cluster):
     client, object_id = behind
     for proxy in hidden_cluster.proxies:
@@ -158,7 +158,7 @@ def test_broken_connections_are_an_unknown_outcome(behind, hidden_cluster):
         writing.result()
 
 
-# G5: a request that is held is not applied until it comes through; then it is.
+# G5: a held request is applied only once it gets through.
 def test_open_write_is_settled_once_under_its_number(behind, hidden_cluster):
     client, object_id = behind
     first = client.state.set(object_id, "count", b"0")
@@ -180,13 +180,13 @@ def test_open_write_is_settled_once_under_its_number(behind, hidden_cluster):
     assert not pending.is_decided
     assert marks[0] is False
     assert all(marks[1:])
-    # It holds up no others, which go on in a new session.
+    # It does not block other writes, which continue in a new session.
     assert client.engine.runtime.sessions._current is None
     marks.clear()
     for proxy in hidden_cluster.proxies:
         proxy.down = Flow.PASS
         proxy.cut()
-    # Applied by the first copy: a second application would find another revision.
+    # The first attempt applied it. A second application would find a different revision.
     settled = pending.send(deadline=HANG).result()
     assert settled.written
     assert all(marks)
@@ -196,7 +196,7 @@ def test_open_write_is_settled_once_under_its_number(behind, hidden_cluster):
     assert client.state.get(object_id, "count").mod_revision == settled.mod_revision
 
 
-# T3: what certainly never left ends with the budget, and is decided.
+# T3: a write that was definitely never sent fails when the budget ends, with a known outcome.
 def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"1")
@@ -214,8 +214,8 @@ def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
     assert client.state.get(object_id, "key").value == b"1"
 
 
-# G4: the answer to an unmarked copy may have come without a log entry; then a marked copy that
-# arrives later would still be carried out. So that one's answer is waited for.
+# G4: an unmarked attempt may be answered without a log entry, and a marked attempt that arrives
+# later would then still be applied. So the client waits for the marked attempt's response.
 @pytest.mark.usefixtures("no_probes")
 def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behind, hidden_cluster):
     client, object_id = behind
@@ -232,7 +232,7 @@ def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behi
     others = [p for node, p in enumerate(hidden_cluster.proxies) if node != first]
     wait_until(lambda: any(_has_call(client, p) for p in others), "another copy is on its way")
     hidden_cluster.proxies[first].down = Flow.PASS
-    # What comes behind the answer on the same stream has come.
+    # Everything that follows the response on the same stream has arrived.
     address = hidden_cluster.endpoints[first]
     link = client.engine.runtime.pool.at(address).link
     behind_it = link.pipeline.call("/holdfast.v1.Cluster/KeepSession", HANG, b"")
@@ -256,13 +256,13 @@ def test_late_copy_of_a_write_given_up_changes_nothing(behind, hidden_cluster):
     with pytest.raises(OutcomeUnknown):
         client.engine.write(calls.SET_STATE, request, deadline=0.5).result()
     wait_until(lambda: any(proxy.holds_up() for proxy in hidden_cluster.proxies), "a copy is held")
-    # The next write tells the cluster that the seq before it is over, on connections of its own.
+    # The next write, on separate connections, tells the cluster that the previous seq is finished.
     with Client(hidden_cluster.direct, namespace=client.namespace) as other:
         _share_session(client, other)
         assert other.state.set(object_id, "key", b"after").written
         for proxy in hidden_cluster.proxies:
             proxy.up = Flow.PASS
-        # Every held copy has come through once something behind it has been answered.
+        # Once a later call is answered, every held attempt has got through.
         assert client.state.get(object_id, "key").value == b"after"
         assert other.state.get(object_id, "key").value == b"after"
 
@@ -326,7 +326,7 @@ def test_cancelled_call_is_given_up(behind, hidden_cluster):
     assert client.engine.runtime.sessions._current._first_incomplete() > 1
 
 
-# G3, G4: a counter that is compared and set is exact when every call is exactly once.
+# G3, G4: a compare-and-set counter is exact if every call is applied exactly once.
 def test_counter_is_exact_while_connections_break(hidden_cluster, namespace):
     for proxy in hidden_cluster.proxies:
         proxy.loss = 0.02
@@ -358,7 +358,7 @@ def test_hanging_leader_costs_little_more_than_the_election(electing_cluster, na
         assert client.state.set(object_id, key, b"1").written
         return time.monotonic() - began
 
-    # The clients do not notice that a connection hangs: only a second copy can help.
+    # The clients do not notice that a connection hangs, so only a second attempt can help.
     with contextlib.ExitStack() as stack:
         connected, new, beside = (
             stack.enter_context(Client(addresses, namespace=namespace))
@@ -376,12 +376,12 @@ def test_hanging_leader_costs_little_more_than_the_election(electing_cluster, na
     report("python: a write while the leader hangs", f"{took * 1000:.0f} ms")
     report("python: a new client's write while the leader hangs", f"{new_took * 1000:.0f} ms")
     assert took < ready + bound(0.15)
-    # An election with a split vote is not the client's delay.
+    # A delay caused by a split vote is not the client's fault.
     assert new_took < max(bound(1.0), ready + 0.35)
 
 
 def _note_contexts(client):
-    """A list that gets the context of each copy of the client's writes."""
+    """Returns a list that collects the context of each attempt of the client's writes."""
     session, contexts = client.engine.runtime.sessions._current, []
 
     def context(seq, *, is_resent):
@@ -442,7 +442,7 @@ def test_slow_first_answer_is_no_reason_to_wait_for_a_silent_node(hidden_cluster
         assert pool.endpoint_check.is_certain
 
 
-# N5, G5: what was acknowledged stays, and a call sees the length of the election.
+# N5, G5: acknowledged writes survive, and a call is delayed for the length of the election.
 def test_writes_go_on_when_the_leader_is_killed(electing_cluster, namespace):
     gaps = []
     with electing_cluster.client(namespace=namespace, deadline=HANG) as client:
@@ -506,7 +506,7 @@ def test_child_cannot_settle_its_parents_write(client):
     assert pending.send().result().written
 
 
-# G5: what cannot be read says nothing of what became of a write.
+# G5: an unreadable response says nothing about the outcome of a write.
 def test_response_that_cannot_be_read_is_an_unknown_outcome(client, caplog):
     object_id = client.state.get_object_id("a", "A")
     damaged = SimpleNamespace(FromString=lambda message: SetStateResponse.FromString(message[1:]))
@@ -518,7 +518,7 @@ def test_response_that_cannot_be_read_is_an_unknown_outcome(client, caplog):
     assert client.state.get(object_id, "key").value == b"1"
 
 
-# B2: the node sees its connection end with the parent, whatever children live on.
+# B2: the node sees the connection close when the parent exits, even if children are still running.
 def test_child_does_not_hold_its_parents_connections(client):
     client.state.get_object_id("a", "A")
     inherited = [
@@ -566,7 +566,7 @@ def test_connection_that_is_made_while_its_client_closes_is_closed(hidden_cluste
     client.close()
 
 
-# A program that ends with a lease, a watch and a call under way ends.
+# A program can exit with a lease, a watch and a call still in progress.
 def test_program_ends_whatever_is_under_way(cluster):
     program = """if True:
         import sys

@@ -1,4 +1,4 @@
-"""B2: the end of the interpreter, and what ends with a client or a process."""
+"""B2: interpreter shutdown, and cleanup when a client closes or a process exits."""
 
 from __future__ import annotations
 

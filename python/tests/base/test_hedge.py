@@ -1,4 +1,4 @@
-"""The wait before the second copy follows the latency that the client has measured (G3)."""
+"""The delay before the second attempt follows the latency that the client has measured (G3)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.default_limits
 
 
 class Caller:
-    """The latencies of a client with two endpoints, and a clock that the test moves."""
+    """The latencies of a client with two endpoints, and a clock that the test advances."""
 
     def __init__(self):
         self.now = time.monotonic()
@@ -37,7 +37,7 @@ class Caller:
         return round(self.begin(**options).remaining(), 3)
 
     def call(self, seconds, term=1, **options):
-        """Makes a call that takes so long; whether it was due for a copy."""
+        """Makes a call of the given duration; returns whether a second attempt was due."""
         call = self.begin(**options)
         self.now += seconds
         is_copied = call.is_due()

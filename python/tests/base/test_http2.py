@@ -1,4 +1,4 @@
-"""A connection against a server that says exactly what a test tells it to (RFC 9113)."""
+"""Tests a connection against a scripted server (RFC 9113)."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ GET = rpc.Headers("n1:7480", "holdfast-python").block("/holdfast.v1.State/Get", 
 
 
 class Taker:
-    """Takes in a response; gives room back as it comes, unless told not to."""
+    """Receives a response. By default, reopens the flow-control window as data arrives."""
 
     def __init__(self, consumes=True):
         self.consumes = consumes
@@ -70,7 +70,7 @@ class Taker:
         task.settle(self.end, fault)
 
     def fault(self):
-        """How it ended."""
+        """Returns the fault that ended the stream."""
         return self.end.result(HANG)
 
 
@@ -94,7 +94,7 @@ def test_answer_comes_in_order_and_ends_once(pair):
     assert taker.ends == [None]
 
 
-# G5: only what was certainly never looked at may be sent elsewhere without a mark.
+# G5: only a request that was definitely not processed may be resent elsewhere without a mark.
 @pytest.mark.parametrize(
     ("code", "fault"),
     [
@@ -102,7 +102,7 @@ def test_answer_comes_in_order_and_ends_once(pair):
         (ErrorCodes.CANCEL, Fault("the stream was reset (HTTP/2 error 8)")),
         (ErrorCodes.INTERNAL_ERROR, Fault("the stream was reset (HTTP/2 error 2)")),
         (0xFACE, Fault("the stream was reset (HTTP/2 error 64206)")),
-        # Of use only behind a whole answer, and this one lacks its status.
+        # NO_ERROR is only valid after a complete response, and this one has no status.
         (ErrorCodes.NO_ERROR, None),
     ],
 )
@@ -124,7 +124,7 @@ def test_goaway_ends_what_is_above_and_lets_the_rest_go_on(pair):
     pair.peer.await_requests(3)
     pair.peer.await_event(RequestReceived, stream_id=unsent_stream.id)
     first, second, third = (taker for taker, _ in calls)
-    # In one piece: it must not swallow the answer to the ping, nor that to the first call.
+    # Sent together: the GOAWAY must not swallow the ping's reply or the first call's response.
     pair.peer.send(
         PingFrame(0, b"12345678"),
         GoAwayFrame(0, last_stream_id=3),
@@ -141,7 +141,7 @@ def test_goaway_ends_what_is_above_and_lets_the_rest_go_on(pair):
     pair.peer.send(*pair.peer.response(5, b"to nobody"), *pair.peer.response(3, b"two"))
     assert second.fault() is None
     assert bytes(second.data) == b"two"
-    # And then there is no more use of it.
+    # After that, the connection is no longer needed.
     pair.peer.await_close()
     assert [taker.ends for taker in (first, second)] == [[None], [None]]
     assert [len(taker.ends) for taker in (third, unsent)] == [1, 1]
@@ -200,7 +200,7 @@ def test_streams_wait_for_a_free_one(pair):
     assert first.fault() is None
     pair.peer.await_requests(2)
     assert (second_stream.id, third_stream.id) == (3, 0)
-    # One that is cancelled makes room as well; and the one that never was sent is not.
+    # Cancelling a stream also frees a slot. A stream cancelled before it was sent is never sent.
     second_stream.cancel()
     pair.peer.await_requests(3)
     pair.peer.await_event(StreamReset, stream_id=3)
@@ -251,7 +251,7 @@ def test_connection_that_hangs_is_noticed(is_secured, monkeypatch):
         pair.peer.await_event(PingReceived, 4)
         assert not taker.end.done()
         began = time.monotonic()
-        # From here on it reads nothing.
+        # From here on, the peer reads nothing.
         fault = taker.fault()
         assert fault.message.startswith("no answer to a probe")
         assert not fault.is_unprocessed
@@ -267,7 +267,7 @@ def test_window_of_a_stream_is_used_up_and_given_back(pair):
     _send_all(pair.peer, 1, STREAM_WINDOW_BYTES)
     wait_until(lambda: len(taker.data) == STREAM_WINDOW_BYTES, "all of the window is here")
     assert pair.peer.h2.streams[1].outbound_flow_control_window == 0
-    # Room comes back by halves.
+    # The window reopens by half its size at a time.
     stream.consumed(STREAM_WINDOW_BYTES // 2 - 1)
     stream.consumed(1)
     update = pair.peer.await_event(WindowUpdated, stream_id=1)
@@ -303,7 +303,7 @@ def test_padding_takes_no_room(pair):
 
 
 def _send_all(peer, stream_id, size):
-    """Sends so much data, as the windows allow."""
+    """Sends the given amount of data, as the windows allow."""
     while size:
         room = min(
             size,
@@ -329,14 +329,14 @@ def test_body_waits_for_the_windows_of_the_server(pair):
         return b"".join(e.data for e in pair.peer.seen if isinstance(e, DataReceived))
 
     wait_until(lambda: pair.peer.read() and len(received()) >= 65_535, "a window is sent")
-    # One more byte of room is one more byte.
+    # One more byte of window lets one more byte through.
     pair.peer.h2.increment_flow_control_window(1)
     pair.peer.h2.increment_flow_control_window(1, 1)
     pair.peer.flush()
     wait_until(lambda: pair.peer.read() and len(received()) >= 65_536, "a byte is sent")
     assert len(received()) == 65_536
     assert not taken.done()
-    # The connection's window by an update, then the stream's by a setting.
+    # Grow the connection's window with an update, then the stream's with a setting.
     pair.peer.h2.increment_flow_control_window(300_000)
     pair.peer.flush()
     pair.peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 300_000})
@@ -367,7 +367,7 @@ def test_slow_socket_gets_all_in_order(pair):
 
 
 def _padded(size, encoder):
-    """A block of headers that count so many bytes (RFC 9113, 6.5.2)."""
+    """Returns a header block of the given size in bytes (RFC 9113, 6.5.2)."""
     counted = sum(len(text) for text in (":status", "200", "a")) + 2 * 32
     return encoder.encode([(":status", "200"), ("a", "x" * (size - counted))], huffman=False)
 
@@ -377,7 +377,7 @@ def test_longest_headers_and_one_more_byte(pair):
     pair.peer.await_requests(2)
     for stream_id, size in ((1, HEADERS_BYTES_MAX), (3, HEADERS_BYTES_MAX + 1)):
         block = _padded(size, pair.peer.encoder)
-        # In pieces, as such long ones come.
+        # Sent in several frames, as headers this long would be.
         pair.peer.send(
             HeadersFrame(stream_id, block[:9000]),
             ContinuationFrame(stream_id, block[9000:20_000]),
@@ -411,7 +411,7 @@ def test_late_frames_of_a_cancelled_stream_harm_nobody(pair):
     pair.peer.await_requests(1)
     stream.cancel()
     other, _ = call(pair)
-    # These cross with the cancellation, and the other headers are coded with what they bring.
+    # These headers cross with the cancellation, and later headers use their compression state.
     named = [(":status", "200"), ("x-name", "value")]
     late = [pair.peer.headers(1, named), DataFrame(1, b"late")]
     late.append(pair.peer.headers(1, [("x-late", "trailer")], "END_STREAM"))
@@ -454,7 +454,7 @@ def test_answer_before_all_of_the_request_is_enough(pair, resets):
     taken = Future()
     stream.send(b"more", is_last=False, taken=lambda: taken.set_result(None))
     pair.peer.await_event(RequestReceived)
-    # RFC 9113, 8.1: a server may then say that it wants no more.
+    # RFC 9113, 8.1: the server may then reset the stream to stop the rest of the request.
     reset = [RstStreamFrame(1, ErrorCodes.NO_ERROR)] if resets else []
     pair.peer.send(*pair.peer.response(1, b"enough"), *reset)
     assert taker.fault() is None
@@ -510,7 +510,7 @@ def test_damaged_frames_never_leave_a_call_without_an_end(is_secured, caplog):
 
 
 def test_last_id_ends_a_connection_in_order(pair):
-    # As if the others had been used up.
+    # Pretend that the other stream ids are used up.
     pair.connection._h2.highest_outbound_stream_id = 2**31 - 3
     taker, stream = call(pair)
     assert stream.id == 2**31 - 1

@@ -1,4 +1,4 @@
-"""Two living programs never hold the same secret (M3)."""
+"""Two running programs never hold the same secret (M3)."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_any_damaged_byte_gives_a_new_secret(path):
     assert Instance.from_file(path).origin == Origin.DAMAGED
 
 
-# The lock is the parent's alone: its successor gets it while children of it live on.
+# Only the parent holds the lock, so its successor gets it even while its children are running.
 def test_child_does_not_keep_the_lock(path):
     parent = Instance.from_file(path)
     secret = parent.secret
@@ -88,7 +88,7 @@ def test_child_does_not_keep_the_lock(path):
     if pid == 0:
         os.write(tell, b"x")
         os.close(stop)
-        os.read(stopped, 1)  # lives until its parent says so, or is gone
+        os.read(stopped, 1)  # runs until the parent stops it or exits
         os._exit(0)
     try:
         os.read(told, 1)

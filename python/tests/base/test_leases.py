@@ -1,4 +1,4 @@
-"""A holder is told that its lease is lost before the cluster gives its claims away (M3 to M7)."""
+"""A holder learns that its lease is lost before the cluster reassigns its claims (M3 to M7)."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_second_instance_is_refused_and_the_same_one_takes_over(client):
     second.close()
 
 
-# M2: the loss is told, on a thread of its own, also while nobody asks.
+# M2: the loss is reported on a separate thread, even if the program never checks.
 def test_owner_is_told_when_the_cluster_ends_the_lease(client):
     told = []
     has_told = threading.Event()
@@ -80,7 +80,7 @@ def test_owner_is_told_when_the_cluster_ends_the_lease(client):
         lease.check()
 
 
-# M5: it is told when it comes, also while no renewal is due for long.
+# M5: the loss is reported when it happens, even if the next renewal is far off.
 def test_loss_is_told_whatever_the_renewals_wait_for(client, monkeypatch):
     monkeypatch.setattr("holdfast.lease.TICK", 3600.0)
     lease = _hold(client, "one")
@@ -88,7 +88,7 @@ def test_loss_is_told_whatever_the_renewals_wait_for(client, monkeypatch):
     assert lease.wait_lost(HANG) == Loss.EXPIRED
 
 
-# M5, C4: never two owners, whatever the holder cannot hear.
+# M5, C4: there are never two owners, even if the holder is cut off.
 def test_holder_that_is_cut_off_knows_before_another_owns(hidden_cluster, namespace):
     margins = []
     instance = Instance.random()
@@ -111,11 +111,11 @@ def test_holder_that_is_cut_off_knows_before_another_owns(hidden_cluster, namesp
                 wait_until(lambda lost_at=lost_at: lost_at, "the loss was told")
                 margins.append(owned_at - lost_at[0])
                 for proxy in hidden_cluster.proxies:
-                    proxy.down = Flow.PASS  # what was held comes late, and revives nothing
+                    proxy.down = Flow.PASS  # late replies do not revive the lease
                 assert lease.wait_lost(0) == Loss.EXPIRED
                 assert rival.release(fence)
                 rival.close()
-    # The callback runs on a thread, which a loaded machine may hold up.
+    # The callback runs on a thread, which a loaded machine may delay.
     assert -min(margins) < bound(0)
     report("python: a holder knew of its loss before the next owner by", summary(margins))
 
@@ -141,7 +141,7 @@ _HOLDER = """
 
 
 class _Holder:
-    """A process that holds a lease and a claim, and says whether it still does when asked."""
+    """A process that holds a lease and a claim, and reports on request whether it still does."""
 
     def __init__(self, endpoints, namespace, name, ttl, grace=0.0):
         command = [sys.executable, "-c", textwrap.dedent(_HOLDER)]
@@ -168,7 +168,7 @@ class _Holder:
         self.process.stdout.close()
 
 
-# M5: a stopped process finds its lease lost when it goes on, before it does anything.
+# M5: a stopped process that resumes finds its lease lost before it does anything else.
 def test_stopped_process_does_not_believe_in_its_lease(cluster, client, namespace):
     source = client.changesources.find_id("repo")
     with (
@@ -235,11 +235,11 @@ def test_grace_frees_what_a_killed_holder_had(cluster, client, namespace):
 
 
 def _has_full_time(client, source):
-    # Attached it is renewed for its full time, which is long again after the first renewal.
+    # An attached lease is renewed for its full time, so it is long again after the first renewal.
     return client.changesources.get(source).claimant.lease_remaining > HANG
 
 
-# M6: a broken connection is no reason to stop, as long as another node can be reached.
+# M6: a broken connection does not end the lease, as long as another node is reachable.
 def test_lease_with_grace_outlives_broken_connections(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", ttl=10.0, grace=lasting(2.0))
@@ -252,7 +252,7 @@ def test_lease_with_grace_outlives_broken_connections(hidden_cluster, namespace)
         lease.close()
 
 
-# M6, N4: a node that stops in good order shrinks nothing.
+# M6, N4: a node that shuts down cleanly does not shorten the lease.
 def test_lease_with_grace_outlives_nodes_that_stop(electing_cluster, namespace, caplog):
     with electing_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", ttl=10.0, grace=lasting(3.0))
@@ -265,7 +265,7 @@ def test_lease_with_grace_outlives_nodes_that_stop(electing_cluster, namespace, 
     assert "has failed" not in caplog.text
 
 
-# M6, N4: it has said so, and the holder need not renew first to be free of it.
+# M6, N4: the node announces its shutdown, so the holder need not renew first to detach from it.
 @pytest.mark.usefixtures("no_probes")
 def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace):
     proxy, address = electing_cluster.proxies[0], electing_cluster.endpoints[0]
@@ -273,7 +273,7 @@ def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace
         lease = _hold(client, "one", grace=120.0)
         life = lease._core.life
         wait_until(lambda: life._ends[1] is not None, "the only node it knows is told")
-        client.masters.find_id("two")  # once this is answered, that has come
+        client.masters.find_id("two")  # once this is answered, the notice has arrived
         proxy.up = Flow.HOLD
         electing_cluster.stop(0)
         wait_until(lambda: life._ends[1] is None, "no node can shrink it")
@@ -282,11 +282,11 @@ def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace
         lease.close()
 
 
-# M6: nor can a node end by what it has seen break a lease that was renewed since.
+# M6: a node that sees a connection break cannot end a lease that has been renewed since.
 def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
     hidden_cluster, namespace, monkeypatch
 ):
-    monkeypatch.setattr("holdfast._engine.attach.pause", lambda _: 3600.0)  # it is told to nobody
+    monkeypatch.setattr("holdfast._engine.attach.pause", lambda _: 3600.0)  # never reattach
     with hidden_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", grace=120.0)
         life = lease._core.life
@@ -298,7 +298,7 @@ def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
         lease.close()
 
 
-# M6: cut off for the grace, its holder stops by itself, long before the ttl.
+# M6: a holder that is cut off for the grace period stops by itself, long before the TTL.
 def test_holder_with_grace_stops_when_it_is_cut_off(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", grace=lasting(1.0))

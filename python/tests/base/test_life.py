@@ -1,4 +1,4 @@
-"""The count of a lease against the clock, at chosen moments (M5, M6)."""
+"""Lease expiry, checked against the clock at chosen moments (M5, M6)."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ def test_pause_allows_several_tries_in_a_third_of_the_ttl():
 def test_late_reply_revives_nothing(clock):
     life = Life(3600.0, clock)
     assert life.loss() is None
-    clock.now = 3600.0  # at the very moment the lease ends, before anyone looked
+    clock.now = 3600.0  # exactly when the lease ends, before any check
     assert not life.extend(7200.0)
-    clock.now = 0.0  # even if the clock were read as earlier again
+    clock.now = 0.0  # even if the clock goes backwards
     assert life.loss() == Loss.EXPIRED
     assert life.until == 3600.0
 
@@ -83,7 +83,7 @@ def test_connection_count_ends_a_lease_that_has_time_left(clock):
     life.prove(2000.0)
     life.prove(1000.0)
     assert life.until == 2000.0
-    clock.now = 2000.0  # what is proven too late revives nothing, and neither does letting go
+    clock.now = 2000.0  # neither a late proof nor detaching revives the lease
     life.prove(3600.0)
     life.detach()
     assert life.loss() == Loss.EXPIRED

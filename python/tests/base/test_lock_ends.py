@@ -1,4 +1,4 @@
-"""No block runs as if it held a lock or a lease that it does not hold (L6), and none is kept."""
+"""No block runs under a lock or lease that it has lost (L6), and no lock or lease leaks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def held(request, client):
 
 
 def expire(held):
-    """As if the process had stood still for the ttl: nothing has looked at the clock since."""
+    """Simulates a process that was paused for the TTL and has not checked the clock since."""
     held._lease.life._ends = (0.0, None)
 
 
@@ -100,7 +100,7 @@ def test_look_before_the_loss_does_not_count(held):
 def test_loss_does_not_replace_another_exception(client, held, by_cluster, is_failing):
     def block():
         with held:
-            if by_cluster:  # only the release finds that out
+            if by_cluster:  # only the release detects this
                 client.masters.close_lease(held._lease.lease.id)
             else:
                 expire(held)
@@ -158,7 +158,7 @@ def test_close_marks_lost_and_then_frees(client, held):
 def test_close_ends_a_wait_and_leaves_others_alone(cluster, client, namespace):
     with cluster.client(namespace=namespace) as other, ThreadPoolExecutor(3) as threads:
         lock, shared = other.locks.hold("job"), client.locks.lock("job", ttl=NEVER)
-        # As Buildbot's plug-in opens its lease, which it ends itself.
+        # Open the lease as the Buildbot plug-in does, which ends the lease itself.
         own = task.start(LeaseHolder.open(client.context, "m", Instance.random(), NEVER, 0.0))
         waiting = [threads.submit(shared.acquire) for _ in range(2)]
         waiting.append(threads.submit(client.locks.hold, "job", ttl=NEVER))
@@ -225,5 +225,5 @@ def test_exit_frees_in_silence_after_the_last_thread(cluster, client, namespace)
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "True\n", "")
     wait_until(lambda: client.locks.get("job") is None, "the lock is freed")
     wait_until(lambda: not client.masters.list_masters()[0].lease_id, "the lease is freed")
-    # Daemon threads were still at work under these.
+    # Daemon threads were still running under these locks.
     assert [lock.name for lock in client.locks.list_locks()] == ["acquired", "entered", "held"]

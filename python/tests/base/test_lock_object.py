@@ -68,12 +68,12 @@ def test_acquire_and_release_as_with_threading(client, lock):
 def test_lost_turn_raises_and_the_next_one_works(client, lock):
     told = []
     with lock:
-        lock.on_lost(told.append)  # a release is no loss
+        lock.on_lost(told.append)  # a release is not a loss
     lock.acquire()
     lease = lock._lease.lease.id
     expire(lock)
     client.masters.close_lease(lease)
-    # The cluster would grant it, but the holder may still be at work.
+    # The cluster would grant the lock, but the holder may still be running.
     assert not lock.acquire(blocking=False)
     with pytest.raises(LeaseLost, match="lock 'job' is lost"):
         lock.release()

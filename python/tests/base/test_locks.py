@@ -1,4 +1,4 @@
-"""A lock is held by no more than its slots, and its fence counts only while it is held (L1-L5)."""
+"""A lock has at most one holder per slot, and its fence is valid only while held (L1-L5)."""
 
 from __future__ import annotations
 

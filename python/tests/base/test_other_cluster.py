@@ -1,4 +1,4 @@
-"""A client uses one cluster at a time, and nothing of one in the other (G4, G5)."""
+"""A client uses one cluster at a time, and never carries state into another (G4, G5)."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ ADDRESSES = ("n1:7480", "n2:7480", "n3:7480")
 
 @pytest.fixture
 def pool():
-    """Three endpoints that nobody connects to; one of them has answered for cluster a."""
+    """Three endpoints that are never connected to. One of them has answered for cluster a."""
     pool = Pool(loop.here(), ADDRESSES)
     hear(pool, 0, "a")
     return pool
 
 
 def hear(pool, nth, cluster):
-    """Whether the client's cluster is this one, after a node of it has answered."""
+    """Simulates a response from a cluster; returns whether the client now uses that cluster."""
     endpoint = pool.at(ADDRESSES[nth])
     try:
         pool.observe(endpoint, Header(cluster_id=cluster, term=7), has_answered=True)
@@ -54,7 +54,7 @@ def test_client_changes_over_when_the_old_cluster_is_nowhere(pool):
     pool.at(ADDRESSES[2]).mark_bad()
     assert hear(pool, 1, "b")
     assert pool.cluster == "b"
-    # The terms of another cluster begin anew.
+    # Terms start over in another cluster.
     leader = Header(cluster_id="b", term=1, leader_endpoint=ADDRESSES[1])
     pool.observe(pool.at(ADDRESSES[1]), leader, has_answered=False)
     assert pool.in_order()[0].address == ADDRESSES[1]
@@ -101,7 +101,7 @@ def test_client_never_goes_back(pool):
     assert hear(pool, 0, "b")
 
 
-# 4: it goes on, and nothing that it still has of the old cluster reaches the new one.
+# 4: the client continues, and none of its state from the old cluster reaches the new one.
 def test_client_goes_on_where_its_cluster_was_replaced(place):
     with place.client() as client:
         old_id = client.state.get_object_id("a", "A")
@@ -137,11 +137,11 @@ def test_write_that_was_on_its_way_is_unknown(place):
         place.replace()
         with pytest.raises(OutcomeUnknown, match="cluster"):
             writing.result()
-        # Nobody will ever tell, so it is not waited for.
+        # The outcome can never be learned, so the client does not wait for it.
         assert time.monotonic() - began < bound(5.0)
 
 
-# G4: what certainly was not carried out goes to the new cluster, in a session of that.
+# G4: a write that was definitely not applied is sent to the new cluster, in a new session.
 def test_write_that_never_was_sent_is_carried_out_in_the_new_cluster(place):
     with place.client(deadline=HANG) as client:
         client.state.get_object_id("a", "A")
@@ -161,7 +161,7 @@ def test_write_that_never_was_sent_is_carried_out_in_the_new_cluster(place):
         assert session.cluster != made.header.cluster_id
 
 
-# M5: what depends on the lease stops, and the master can begin anew.
+# M5: work that depends on the lease stops, and the master can start over.
 def test_lease_goes_with_its_cluster(place):
     instance = Instance.random()
     with place.client() as client:
@@ -198,7 +198,7 @@ def test_watch_ends_with_its_cluster(place):
             assert anew.next().event.object_id == behind.next().event.object_id == object_id
 
 
-# A child has what its parent has looked up, whichever cluster it finds.
+# A child inherits its parent's lookups, whichever cluster it finds.
 def test_forked_child_does_not_use_its_parents_ids_elsewhere(place):
     with place.client() as client:
         old_id = client.state.get_object_id("a", "A")
@@ -221,7 +221,7 @@ def test_forked_child_does_not_use_its_parents_ids_elsewhere(place):
         assert in_child(check) == 0
 
 
-# Two living clusters: not even the first call leaves it to chance which one is used.
+# With two live clusters, even the first call must not pick one at random.
 def test_endpoints_of_two_clusters_are_refused(cluster, hidden_cluster, namespace):
     mixed = [cluster.endpoints[0], hidden_cluster.direct[0]]
     ids = [Client(address).cluster.members().header.cluster_id for address in mixed]
@@ -233,11 +233,11 @@ def test_endpoints_of_two_clusters_are_refused(cluster, hidden_cluster, namespac
             assert all(named in str(refused.value) for named in (*mixed, *ids))
         with pytest.raises(Refused, match="two clusters"):
             client.watch()
-        # Who is asked for itself says who it is.
+        # A node that is asked directly reports its own identity.
         assert [client.cluster.status(one).header.cluster_id for one in mixed] == ids
 
 
-# No hopping: with its own cluster down, a client does not turn to another one that answers.
+# A client whose cluster is down does not switch to another cluster that answers.
 @pytest.mark.usefixtures("early_last_copy")
 def test_client_waits_for_its_cluster_beside_another_one(place, three_nodes):
     own, other = place.proxies[:2], place.proxies[2]

@@ -1,4 +1,4 @@
-"""No skip is silent, and the scripts are told of skips and failures."""
+"""No test is skipped silently, and skips and failures are reported to the scripts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FILES = {
 
 
 def run(directory: Path, *options: str, **variables: str) -> tuple[str, list[str], str]:
-    """The last line of pytest for ``FILES``, the skips and the failures."""
+    """Runs pytest on ``FILES``; returns its last line, the skips and the failures."""
     for name, text in FILES.items():
         (directory / name).write_text(text)
     skips, failures = directory / "skips", directory / "failures"

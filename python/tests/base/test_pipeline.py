@@ -1,4 +1,4 @@
-"""Small calls share a stream of their connection; what goes wrong with it is no call's loss."""
+"""Small calls share one stream per connection, and no call is lost if that stream fails."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.support.cluster import wait_until
 from tests.support.proxy import Flow
 from tests.support.scale import HANG, NEVER
 
-CALLS = 300  # more than a stream takes
+CALLS = 300  # more than fit in one stream
 
 
 @pytest.fixture
 def held(hidden_cluster, namespace, monkeypatch, request):
-    """Reads that are on their way, held up before the first node; and its pipeline."""
-    # They stay there: no copy goes to another node, and the connection is not given up.
+    """In-flight reads that are held before the first node, and that node's pipeline."""
+    # The reads stay held: no attempt is sent to another node, and the connection stays open.
     request.getfixturevalue("no_copies")
     monkeypatch.setattr("holdfast._engine.http2.PROBE_TIMEOUT_SECONDS", NEVER)
     with hidden_cluster.client(namespace=namespace) as client:
@@ -32,14 +32,14 @@ def held(hidden_cluster, namespace, monkeypatch, request):
         pool = client.engine.runtime.pool
         endpoint = next(e for e in pool.in_order() if e.link)
         link = endpoint.link
-        # The order changes by itself, for instance when the time ends for which a node is avoided.
+        # The order can change by itself, for example when a node is no longer avoided.
         monkeypatch.setattr(pool, "best", lambda: endpoint)
         monkeypatch.setattr(pool, "in_order", lambda: [endpoint])
         proxy = hidden_cluster.proxies[hidden_cluster.endpoints.index(link.authority)]
         proxy.up = Flow.HOLD
         asked = GetStateRequest(namespace=namespace, object_id=object_id, name="key")
         reads = [client.engine.read(calls.GET_STATE, asked, deadline=HANG) for _ in range(CALLS)]
-        waiting.run(lambda: task.sleep(0))  # Calls begin in their order.
+        waiting.run(lambda: task.sleep(0))  # Calls start in order.
         yield link.pipeline, reads, proxy
         proxy.up = Flow.PASS
 
@@ -72,7 +72,7 @@ def test_node_that_does_not_know_such_streams_gets_each_call_by_itself(held):
 def test_stream_that_ends_is_opened_anew(held):
     pipeline, reads, proxy = held
     before = pipeline._exchange
-    before.on_end(None)  # as a node does that stops in good order
+    before.on_end(None)  # as a node does when it shuts down cleanly
     proxy.up = Flow.PASS
     assert {read.result(HANG).value for read in reads} == {b"1"}
     answered = pipeline.call("/holdfast.v1.Cluster/KeepSession", HANG, b"")
@@ -86,7 +86,7 @@ def test_long_requests_go_by_themselves(held):
     assert pipeline.call("/holdfast.v1.State/SetState", 1.0, b"x" * (64 * 1024 + 1)) is None
 
 
-# The first has nobody to wait for; it would only be later by the loop's next round.
+# The first call has nothing to wait for. Batching would only delay it by one loop iteration.
 def test_call_goes_at_once_by_itself_and_together_with_those_beside_it(pair):
     pipeline = Link(loop.here(), pair.connection, "n1:7480").pipeline
     stands_still, goes_on = threading.Event(), threading.Event()
@@ -104,7 +104,7 @@ def test_call_goes_at_once_by_itself_and_together_with_those_beside_it(pair):
     assert paths == [["/alone"], ["/beside"] * 3]
 
 
-# A node looks at the name when a stream is opened; later calls on it are for the same cluster.
+# A node checks the cluster id when a stream opens, so all calls on it must be for that cluster.
 def test_calls_for_another_cluster_have_a_stream_of_their_own(pair):
     pipeline = Link(loop.here(), pair.connection, "n1:7480").pipeline
     answers = [pipeline.call("/call", 9.0, b"", cluster) for cluster in ("", "a", "a", "b")]
@@ -112,7 +112,7 @@ def test_calls_for_another_cluster_have_a_stream_of_their_own(pair):
     opened = [event for event in pair.peer.seen if isinstance(event, RequestReceived)]
     names = [dict(event.headers).get("holdfast-cluster") for event in opened]
     assert names == [None, "a", "b"]
-    # What is on the first ones is still answered.
+    # Calls on the earlier streams are still answered.
     pair.peer.await_event(StreamEnded, 2)
     for event in opened:
         pair.peer.h2.send_headers(event.stream_id, [(":status", "200")])
@@ -127,7 +127,7 @@ def test_calls_for_another_cluster_have_a_stream_of_their_own(pair):
 
 
 def _messages(peer):
-    """What the peer has been sent on streams of calls."""
+    """Returns the messages that the peer has received on call streams."""
     data = b"".join(event.data for event in peer.seen if isinstance(event, DataReceived))
     messages = []
     while data:

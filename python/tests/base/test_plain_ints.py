@@ -1,4 +1,4 @@
-"""Ids, leases, tokens and revisions are ``int``, and no subclass of it, in all that users get."""
+"""The ids, leases, tokens and revisions that users receive are plain ``int``, not subclasses."""
 
 from __future__ import annotations
 

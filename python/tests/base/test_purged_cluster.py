@@ -1,4 +1,4 @@
-"""A program that outlives its cluster harms no other one at the same ports (G4)."""
+"""A program that outlives its cluster does not harm a new cluster on the same ports (G4)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.cluster import run_cluster
 WRITES = 40
 
 
-# Objects of both clusters have the same ids, and before level 2 sessions had too.
+# Objects in both clusters have the same ids. Before level 2, sessions did too.
 def test_program_goes_on_when_its_cluster_was_deleted_and_another_one_formed():
     with run_cluster() as cluster:
         survivor = cluster.client()

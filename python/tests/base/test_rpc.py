@@ -1,4 +1,4 @@
-"""gRPC on a connection whose other end the test is."""
+"""gRPC on a connection whose peer is the test."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_time_outs_do_not_push_headers_out_of_the_table(pair):
 @pytest.mark.parametrize(
     ("status", "data", "trailers", "code", "message", "details"),
     [
-        # What a node says: text with anything in it, details without padding.
+        # As a node sends it: arbitrary text, and details without padding.
         (
             "200",
             b"",
@@ -76,7 +76,7 @@ def test_time_outs_do_not_push_headers_out_of_the_table(pair):
             b"\x00\x01\x02\x03",
         ),
         ("200", b"", [("grpc-status", "14")], rpc.UNAVAILABLE, "gRPC status 14", None),
-        # A response before a status that is not OK is none.
+        # A response followed by a status other than OK does not count.
         ("200", enveloped(b"x"), [("grpc-status", "13")], rpc.INTERNAL, "gRPC status 13", None),
         ("404", b"", [("a", "b")], rpc.UNKNOWN, "HTTP status 404", None),
         ("200", b"", [("grpc-status", b"\xb2")], rpc.UNKNOWN, "gRPC status", None),
@@ -189,7 +189,7 @@ def test_responses_that_nobody_asks_for_take_room(pair):
     send_more()
     whole = len(enveloped(message) * 4)
     assert whole - len(sending) == STREAM_WINDOW_BYTES
-    # What has not come in full is no message yet; those that are read make room for the others.
+    # An incomplete message is not delivered yet. Reading messages opens the window for the rest.
     for _ in range(4):
         received = messages.receive()
         while sending and not received.done():

@@ -147,7 +147,7 @@ def test_update_applies_the_last_run_once(client):
     def add_one(old):
         seen.append(old)
         if len(seen) == 1:
-            client.state.set(object_id, "key", b"10")  # another write comes between
+            client.state.set(object_id, "key", b"10")  # a concurrent write
         return b"%d" % (int(old or b"0") + 1)
 
     assert client.state.update(object_id, "key", add_one).written

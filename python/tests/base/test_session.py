@@ -1,4 +1,4 @@
-"""Numbering, and when a session is too old to begin a write in (G4)."""
+"""Write numbering, and when a session is too old to start a write (G4)."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def test_first_incomplete_is_the_lowest_seq_not_answered(session):
     assert _context(session, fourth, is_resent=True).resent
 
 
-# Whatever a write that was given up has left on its way, no later one is answered before the
-# cluster knows to refuse it.
+# An abandoned write may have attempts in flight. No later write is answered until the cluster knows
+# to refuse them.
 def test_writes_after_one_given_up_go_through_the_log(session):
     first, given_up = _allot(session), _allot(session)
     assert not _context(session, given_up).resent
     given_up.give_up()
-    # The first one is still open, so this one cannot tell the cluster of the second.
+    # The first write is still open, so this one cannot tell the cluster about the second.
     third = _allot(session)
     assert _context(session, third).resent
     third.decide(was_carried_out=True)
@@ -66,18 +66,18 @@ def test_writes_after_one_given_up_go_through_the_log(session):
 def test_write_257_waits_for_the_first_one(session):
     first = _allot(session)
     for _ in range(UNDECIDED_MAX - 1):
-        # All the later ones are answered, and still the cluster keeps their outcomes.
+        # All later writes are answered, but the cluster still keeps their outcomes.
         _allot(session).decide(was_carried_out=True)
     with pytest.raises(NotApplied, match="256 earlier writes"):
         _allot(session, 0.02)
     waiting = task.start(session.allot(Deadline(60.0)))
-    task.start(task.sleep(0)).result(HANG)  # Coroutines begin in their order.
+    task.start(task.sleep(0)).result(HANG)  # Coroutines start in order.
     assert not waiting.done()
     first.decide(was_carried_out=True)
     assert waiting.result(HANG).number == UNDECIDED_MAX + 1
 
 
-# Those who gave up waiting do not take the place of those who wait.
+# A caller that stopped waiting does not take a slot from one that is still waiting.
 def test_place_of_one_that_stopped_waiting_goes_to_the_next(session):
     held = [_allot(session) for _ in range(UNDECIDED_MAX)]
     impatient = task.start(session.allot(Deadline(60.0)))
@@ -95,7 +95,7 @@ def test_forgotten_write_is_given_up(session):
     assert _context(session, following).resent
 
 
-# A write ends before its session could: 600 s less 300 s for the call, 1 % and 10 ms.
+# A write ends before its session can expire: 600 s minus 300 s for the call, 1% and 10 ms.
 @pytest.mark.parametrize(
     ("age", "is_good", "is_due"),
     [(1.0, True, False), (199.0, True, False), (201.0, True, True), (293.9, True, True),

@@ -1,4 +1,4 @@
-"""Coroutines that belong to no event loop, their timers, and the thread they go on with."""
+"""Coroutines that belong to no event loop, their timers, and the thread they resume on."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.scale import HANG, NEVER, bound
 
 
 def on_loop(test):
-    """Runs a test on the loop's thread, where coroutines begin and go on at once."""
+    """Runs a test on the loop's thread, where coroutines start and resume immediately."""
 
     @functools.wraps(test)
     def run(**fixtures):
@@ -117,7 +117,7 @@ def test_waiting_on_the_loop_raises_but_an_ending_goes_on():
     assert not ending.done()
 
 
-# It is told once, so that it can wait again to clean up.
+# The cancellation is delivered once, so that the coroutine can await again to clean up.
 @on_loop
 def test_cancelled_coroutine_cleans_up_and_may_wait_for_that():
     forever, cleaning, cleaned = Future(), Future(), []
@@ -139,7 +139,7 @@ def test_cancelled_coroutine_cleans_up_and_may_wait_for_that():
         working.result(0)
 
 
-# Whether it waits at that moment or runs: what it awaits next is cancelled.
+# Whether the coroutine is waiting or running at that moment, its next await is cancelled.
 @on_loop
 def test_coroutine_that_is_cancelled_while_it_runs_is_told_at_its_next_wait():
     started, forever = Future(), Future()
@@ -155,7 +155,7 @@ def test_coroutine_that_is_cancelled_while_it_runs_is_told_at_its_next_wait():
     assert forever.cancelled()
 
 
-# Also if what it awaits was done just before.
+# Even if the awaited operation has just finished.
 @on_loop
 def test_cancelling_is_not_lost_to_a_result_that_comes_at_the_same_moment():
     started, second = Future(), Future()
@@ -169,7 +169,7 @@ def test_cancelling_is_not_lost_to_a_result_that_comes_at_the_same_moment():
     working = task.start(work())
     started.add_done_callback(lambda _: None)
     second.set_result(None)
-    # Cancelled between the result and the coroutine's going on.
+    # Cancel after the result is set, but before the coroutine resumes.
     started._done_callbacks.insert(0, lambda _: working.cancel())
     started.set_result(None)
     assert working.cancelled()
@@ -229,7 +229,7 @@ def test_timers_go_off_in_order_unless_they_are_cancelled(monkeypatch):
     assert fired == [10, 30]
 
 
-# Thousands of calls a second each leave a timer behind that never goes off.
+# Each of thousands of calls a second leaves a timer that never fires.
 def test_cancelled_timers_are_swept_out():
     here = loop.here()
     for _ in range(5_000):
@@ -277,7 +277,7 @@ def test_callback_that_fails_is_logged_and_ends_nothing_else(caplog, kind):
     assert "a callback failed" in caplog.text
 
 
-# A loop that sleeps for long is woken for what is due sooner.
+# A loop in a long sleep is woken for a timer that is due sooner.
 def test_sleeping_loop_is_woken():
     # The shared loop would be woken by the timers of other tests.
     here = loop.Loop()

@@ -1,4 +1,4 @@
-"""Which ids of the old cluster are noticed (G4)."""
+"""Which ids from the old cluster the client detects (G4)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_ids_of_requests_are_found():
     assert ids_of(state_pb2.ListObjectsRequest(after_object_id=4)) == {("object", 4)}
     masters = watch_pb2.WatchFilter(masters=watch_pb2.MasterFilter(master_id=5))
     assert ids_of(masters) == {("master", 5)}
-    # 0 is none; and an import brings ids along for the cluster to take over.
+    # 0 means no id. An import carries ids for the cluster to adopt.
     assert ids_of(state_pb2.ListObjectsRequest()) == set()
     row = state_pb2.Row(object=state_pb2.ObjectItem(object_id=4))
     assert ids_of(state_pb2.ImportRequest(rows=[row])) == set()
@@ -57,7 +57,7 @@ def test_watch_begins_among_the_revisions_that_were_told():
     assert [at for at in range(20) if told.reaches(at)] == [5, 6, 7, 8, 9, 10]
 
 
-# Nothing that was told is ever refused.
+# An id that the cluster has returned is never refused.
 def test_full_memory_takes_every_id():
     told = Told()
     for id_ in range(1, IDS_MAX):

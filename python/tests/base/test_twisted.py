@@ -24,7 +24,7 @@ from tests.support.scale import HANG, NEVER, lasting
 
 @pytest.fixture(scope="module")
 def reactor_thread():
-    """The reactor, on a thread of its own: it runs once a process."""
+    """The reactor, on a separate thread. It can run only once per process."""
     thread = threading.Thread(
         target=reactor.run, kwargs={"installSignalHandlers": False}, daemon=True
     )

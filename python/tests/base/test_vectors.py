@@ -38,7 +38,7 @@ OUTCOMES = {NotApplied: "not applied", OutcomeUnknown: "unknown", Unavailable: "
 
 
 class Connection(socketserver.BaseRequestHandler):
-    """A connection to a node that gives the copies of one call their fates."""
+    """A connection to a node that gives each attempt of a call its scripted result."""
 
     def handle(self):
         self.request.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -108,7 +108,7 @@ def test_script_ends_in_its_outcome(script, node, request):
         assert (copy.context.session_id, copy.context.seq, copy.context.resent) == (100, 1, nth > 0)
 
 
-# The no to a copy that is sent just before the deadline would come too late.
+# The refusal of an attempt sent just before the deadline would arrive too late.
 @pytest.mark.parametrize("script", [{"fates": ["answer", "no leader"]}], ids=["held"])
 def test_late_no_is_not_followed_by_another_copy(node):
     with Client(f"127.0.0.1:{node.server_address[1]}") as client:

@@ -1,4 +1,4 @@
-"""Every change, in order, none missing and none twice, whatever happens to the nodes (W)."""
+"""A watch yields every change exactly once and in order, whatever happens to the nodes (W)."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_filters_and_where_to_begin(client):
         assert isinstance(next(watch).event, ChangeSourceChanged)
 
 
-# W1, W2: a stream that breaks or falls silent goes on, on another node.
+# W1, W2: a stream that breaks or falls silent resumes on another node.
 @pytest.mark.parametrize("fault", ["cut", "hold", "kill"])
 def test_watch_goes_on_elsewhere(request, namespace, fault):
     hidden_cluster = request.getfixturevalue(
@@ -106,7 +106,7 @@ def test_watch_goes_on_elsewhere(request, namespace, fault):
     report(f"python: watches that went on after {fault}", rounds)
 
 
-# B2: a child goes on with a stream of its own, from where its parent was, and so does the parent.
+# B2: a child resumes from its parent's position on a new stream, and the parent continues too.
 def test_watch_goes_on_in_a_forked_child(client, monkeypatch):
     # The child must not wait until its parent's stream counts as silent.
     monkeypatch.setattr("holdfast.watch._SILENCE_SECONDS", NEVER)
@@ -200,7 +200,7 @@ def test_next_one_creates_when_a_creator_fails(client):
     assert (created.created, created.value) == (True, b"made")
 
 
-# S5: the right is renewed while the callback runs, and a plain write of another wins.
+# S5: the right is renewed while the callback runs, and another client's plain write wins.
 def test_creator_keeps_its_right_and_is_told_when_it_is_lost(client):
     object_id = client.state.get_object_id("a", "A")
 
@@ -240,7 +240,7 @@ def test_whoever_waits_for_a_creator_gives_up_in_time(client, cluster):
         try:
             with pytest.raises(NotApplied, match="still creating"):
                 client.state.create_exclusive(object_id, "key", lambda _: b"2", wait=expiring(0.3))
-            # A right that was never given is no right.
+            # A right that was never granted is refused.
             with pytest.raises(CreationLost):
                 task.start(
                     client.state._core.create_under(object_id, "key", b"3", fence=None, token=10**9)

@@ -12,7 +12,7 @@ from tests.support.scale import scale
 
 from .masters import LEASE, Pair, Repository, Site, git_source, holdfast
 
-# They take minutes. Named on the command line, they run at any scale.
+# These take minutes. They run at any scale if named on the command line.
 collect_ignore = scale([], ["test_lock_cases.py", "shared/test_lock_faults.py"])
 
 SCHEDULERS = """
@@ -21,12 +21,12 @@ c['schedulers'].append(
 )
 """
 WATCHDOG = 2.5 * LEASE
-"""Of the masters of ``pair``, in seconds."""
+"""The watchdog limit of the masters in ``pair``, in seconds."""
 
 
 @pytest.fixture(scope="session")
 def site(tmp_path_factory):
-    """Where masters live."""
+    """The site that the masters run in."""
     return Site(tmp_path_factory.mktemp("site"))
 
 
@@ -53,7 +53,7 @@ def _pair(pair_cluster, pair_namespace, pair_source, site):
     config = holdfast(pair_cluster, pair_namespace, lease=LEASE, watchdog=WATCHDOG)
     config += pair_source + SCHEDULERS
     config += f"from tests.buildbot import cut; cut.install(basedir, {pair_cluster.text!r})\n"
-    # As often as it shows itself, and some times more, the plug-in looks into the database.
+    # The plug-in checks the database at each heartbeat of the master, and a few more times.
     config += "from tests.buildbot.heart import beat; beat(12)\n"
     both = Pair(*(site.master(f"{pair_namespace}-{name}", config) for name in "ab"))
     yield both
@@ -62,7 +62,7 @@ def _pair(pair_cluster, pair_namespace, pair_source, site):
 
 @pytest.fixture
 def pair(_pair):
-    """Two masters that run, with a poller of which one is the owner."""
+    """Two running masters, one of which owns the poller."""
     _pair.start()
     _pair.wait_poll(0)
     return _pair

@@ -1,7 +1,7 @@
-"""Cuts a master off from the cluster's nodes: for ``master.cfg`` files of tests.
+"""Cuts a master off from the cluster's nodes. For the ``master.cfg`` files of tests.
 
-While a file exists, nothing that the process sends to a node arrives, nothing of theirs comes in,
-and no new connection is made: what a broken network does, and without being told.
+While a given file exists, no data passes between the process and the nodes, and no new connection
+succeeds. As with a broken network, the process gets no error.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ CUT = "cut-off"
 
 
 def install(directory, endpoints):
-    """Makes sockets to the endpoints look for the file, once in a process."""
+    """Makes sockets to the endpoints check for the file. Takes effect once per process."""
     if hasattr(socket.socket, "holdfast_is_cut"):
         return
     path = os.path.join(directory, CUT)

@@ -1,6 +1,6 @@
-"""Places that pollers ask, on loopback: GitHub, Bitbucket, Gerrit, and the programs svn and p4.
+"""Loopback mocks for pollers: GitHub, Bitbucket, Gerrit, and the programs svn and p4.
 
-What is there is pushed by the test, and named by its revision.
+The test pushes their content, which is identified by revision.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ esac
 
 
 class Program:
-    """A program that says which numbered revisions there are."""
+    """A program that lists numbered revisions."""
 
     def __init__(self, path, text, first):
         path.mkdir()
@@ -60,7 +60,7 @@ class Program:
         self.push(first)
 
     def push(self, last):
-        """All revisions up to this one are there."""
+        """Makes all revisions up to this one available."""
         (self.path / "last").write_text(str(last))
 
 
@@ -72,9 +72,9 @@ class Forge:
         """The revisions of open pull requests, by their number."""
         self.events = []
         self.asked_files = threading.Event()
-        """Somebody has asked which files a GitHub pull request changes."""
+        """Set when a client asks which files a GitHub pull request changes."""
         self.may_answer = threading.Event()
-        """Unless it is set, that is not answered."""
+        """That request is answered only while this is set."""
         self.may_answer.set()
         forge = self
 
@@ -82,7 +82,7 @@ class Forge:
             def do_GET(self):
                 answer = forge._answer(self.path)
                 body = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
-                # A master that was killed meanwhile does not read it.
+                # A master that was killed meanwhile does not read the response.
                 with contextlib.suppress(OSError):
                     self.send_response(200)
                     self.send_header("Content-Length", str(len(body)))
@@ -98,13 +98,13 @@ class Forge:
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
     def close(self):
-        """Answers nothing any more."""
+        """Stops answering."""
         self.may_answer.set()
         self._server.shutdown()
         self._server.server_close()
 
     def event(self, revision):
-        """A push in Gerrit: a line of its stream, and of its log."""
+        """Returns a Gerrit push event, as a line of its stream and its log."""
         update = {"project": "p", "refName": "refs/heads/main", "newRev": revision}
         event = {"type": "ref-updated", "eventCreatedOn": int(time.time()), "refUpdate": update}
         self.events.append(event)

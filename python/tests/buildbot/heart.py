@@ -1,4 +1,4 @@
-"""Has a master show itself more often in its database: for ``master.cfg`` files of tests."""
+"""Speeds up a master's heartbeat in its database. For the ``master.cfg`` files of tests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from buildbot.master import BuildMaster
 
 
 def beat(seconds):
-    """Sets the time from one sign of life to the next; works before the master runs."""
+    """Sets the heartbeat interval. Call it before the master runs."""
     for master in gc.get_objects():
         if isinstance(master, BuildMaster):
             master.masterHeartbeatService.step = seconds

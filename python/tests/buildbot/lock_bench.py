@@ -1,4 +1,4 @@
-"""One real master with the builders of ``locking.py``. A client stands for the other masters."""
+"""One real master with the builders of ``locking.py``. A client plays the other masters."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ class Bench:
         return future
 
     def check(self):
-        """No grant and no place in a queue outlasts a test."""
+        """Asserts that no grant or queue entry outlasts a test."""
         self.wait(lambda: not self.locks.list_locks(), "all locks are free")
         assert "Traceback" not in self.master.log()
 

@@ -71,7 +71,7 @@ async def request(master, builder, properties):
 
 
 def configuration(basedir, plugin, count_max=2):
-    """The dictionary of ``master.cfg``. ``count_max`` is of the lock ``fixed``."""
+    """The ``master.cfg`` dictionary. ``count_max`` applies to the lock ``fixed``."""
     desk.SWEEP_S, ticket.PATIENCE_S = 0.5, PATIENCE_S
     Path(basedir, "inside").mkdir(exist_ok=True)
 

@@ -1,4 +1,4 @@
-"""Real Buildbot masters on a real cluster: directories, processes, signals, and what they did."""
+"""Real Buildbot masters on a real cluster: their directories, processes, signals and results."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PYTHON = Path(__file__).parents[2]
 BUILDBOT = [sys.executable, "-c", "from buildbot.scripts.runner import run; run()"]
 
 LEASE = lasting(scale(3.0, 1.5))
-"""Of masters that are killed, in seconds."""
+"""The lease of masters that are killed, in seconds."""
 
 CONFIG = """
 from buildbot.plugins import changes, schedulers, util, worker
@@ -46,11 +46,11 @@ c['services'] = [Probe()]
 IDLE_SOURCE = """
 c['change_source'].append(StampedPoller(name='idle', pollInterval=1, pollAtLaunch=True))
 """
-"""A line of ``master.cfg``, for tests that ask only who polls: a poll of git takes 0.1 s of CPU."""
+"""A line of ``master.cfg`` for tests that only check who polls. A git poll takes 0.1 s of CPU."""
 
 
 def now():
-    """The clock of the stamps, in seconds."""
+    """Reads the clock used for the stamps, in seconds."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -91,7 +91,7 @@ class Repository:
 
 
 class Site:
-    """Where masters live: a directory, and the package as if it were installed."""
+    """A directory for masters, in which the package appears to be installed."""
 
     def __init__(self, path):
         self.path = path
@@ -124,7 +124,7 @@ class Site:
         return master
 
     def _install(self):
-        """What a wheel's metadata says, so that ``util.Holdfast`` is found as users find it."""
+        """Writes a wheel's metadata, so that ``util.Holdfast`` is found as it is for users."""
         with contextlib.suppress(importlib.metadata.PackageNotFoundError):
             importlib.metadata.distribution("holdfast-cluster")
             return
@@ -151,7 +151,7 @@ def entry_points():
 
 
 class Master:
-    """One Buildbot master: its directory, and its process while there is one."""
+    """One Buildbot master: its directory, and its process if it is running."""
 
     def __init__(self, site, path):
         self.site = site
@@ -176,7 +176,7 @@ class Master:
         return self
 
     def wait_running(self):
-        """Waits until the last start is over. It hangs only if its log stops growing."""
+        """Waits until the master has started. It counts as hung only if its log stops growing."""
         running, seen = "BuildMaster is running", None
 
         def news():
@@ -199,23 +199,23 @@ class Master:
         assert text in self.log()[self._log_from :], f"{self.path} has ended: {self.log()[-6000:]}"
 
     def forget_log(self):
-        """Has :meth:`wait_log` look only at what is logged from now on."""
+        """Makes :meth:`wait_log` ignore everything logged so far."""
         self._log_from = len(self.log())
 
     def log(self):
-        """All that it has logged, in all its lives."""
+        """Its whole log, across all runs."""
         path = self.path / "twistd.log"
         return path.read_text(errors="replace") if path.exists() else ""
 
     def signal(self, number):
-        """Sends its process a signal; returns when."""
+        """Sends its process a signal; returns the time."""
         self.process.send_signal(number)
         return now()
 
     def freeze_between_polls(self):
-        """Has it stop itself (SIGSTOP) while its only change source is active and at rest.
+        """Makes it stop itself (SIGSTOP) while its only change source is active and idle.
 
-        From a poll that is broken off a change source steps down. Returns when.
+        An interrupted poll would make the change source step down. Returns the time.
         """
         self.ask(
             """
@@ -241,24 +241,24 @@ class Master:
         return Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(") ")[2][0] in "TZ"
 
     def kill(self):
-        """Ends it the hard way; returns when."""
+        """Kills the master; returns the time."""
         at = self.signal(signal.SIGKILL)
         self.process.wait()
         return at
 
     def stop(self, within=HANG):
-        """Ends it in good order, if it runs."""
+        """Stops the master cleanly, if it is running."""
         self.begin_to_stop()
         self.wait_stopped(within)
 
     def begin_to_stop(self):
-        """Asks it to end in good order, if it runs; see :meth:`wait_stopped`."""
+        """Asks the master to stop cleanly, if it is running; see :meth:`wait_stopped`."""
         if self.process is not None and self.process.poll() is None:
             self.signal(signal.SIGCONT)
             self.signal(signal.SIGTERM)
 
     def wait_stopped(self, within=HANG):
-        """Waits until it has ended; ends it the hard way, and fails, if it does not."""
+        """Waits until the master has exited. If it does not, kills it and fails."""
         if self.process is None:
             return
         try:
@@ -268,7 +268,7 @@ class Master:
             raise
 
     def stamps(self, what="begin", source=None):
-        """When it began (or ended) polls, oldest first."""
+        """The times at which it began (or ended) polls, oldest first."""
         return [
             stamp["at"]
             for stamp in self._stamped()
@@ -276,24 +276,24 @@ class Master:
         ]
 
     def first_polls(self):
-        """When it began to poll each of its change sources for the first time, by their names."""
+        """The time of the first poll of each change source, by name."""
         first = {}
         for stamp in self._stamped():
             first.setdefault(stamp["source"], stamp["at"])
         return first
 
     def is_polling(self):
-        """Whether the poll that it began last has not ended; a killed master's never does."""
+        """Whether its latest poll is unfinished. A killed master's poll never finishes."""
         return self.stamps("end")[-1:] < self.stamps()[-1:]
 
     def polls_since(self, at):
-        """When it began polls after a moment."""
+        """The start times of its polls after a given time."""
         return [stamp for stamp in self.stamps() if stamp > at]
 
     def ask(self, body, within=HANG):
-        """Runs the body of a coroutine in it, with ``master``; returns what it returns.
+        """Runs a coroutine body in the master, with ``master`` defined; returns its result.
 
-        What it raises is returned as ``(name of the exception, traceback)``.
+        An exception is returned as ``(name of the exception, traceback)``.
         """
         answer = self.path / ANSWER
         answer.unlink(missing_ok=True)
@@ -305,7 +305,7 @@ class Master:
         return found["returned"] if "returned" in found else (found["raised"], found["text"])
 
     def changes(self):
-        """The revisions of the changes in its database, in the order in which they came."""
+        """The revisions of the changes in its database, in the order they were added."""
         database = sqlite3.connect(f"file:{self.path / 'state.sqlite'}?mode=ro", HANG, uri=True)
         try:
             rows = database.execute("SELECT revision FROM changes ORDER BY changeid").fetchall()
@@ -330,7 +330,7 @@ def git_source(repository, **kwargs):
 
 
 def reconfigure(master, config):
-    """Gives a running master another configuration, and waits until it has it."""
+    """Reconfigures a running master, and waits until it has applied the configuration."""
     master.configure(config)
     master.forget_log()
     master.signal(signal.SIGHUP)
@@ -344,13 +344,13 @@ def holdfast(cluster, namespace, **kwargs):
 
 
 class Pair:
-    """Two masters that share their change sources, and who of them polls."""
+    """Two masters that share their change sources."""
 
     def __init__(self, first, second):
         self.masters = (first, second)
 
     def start(self):
-        """Starts those that do not run, and waits until they do."""
+        """Starts any stopped master, and waits until both are running."""
         started = [
             master.start()
             for master in self.masters
@@ -361,20 +361,20 @@ class Pair:
         return self
 
     def stop(self):
-        """Stops both, and fails if one does not end."""
+        """Stops both, and fails if one does not exit."""
         for master in self.masters:
             master.begin_to_stop()
         for master in self.masters:
             master.wait_stopped()
 
     def owner(self):
-        """The one that polled last, and the other one."""
+        """Returns the master that polled last, and the other one."""
         first, second = self.masters
         is_first = max(first.stamps(), default=0.0) > max(second.stamps(), default=0.0)
         return (first, second) if is_first else (second, first)
 
     def wait_poll(self, at, within=HANG, master=None):
-        """Waits until one (or that one) has begun a poll after a moment; returns when that was."""
+        """Waits until a master (or the given one) polls after a given time; returns the time."""
         polled = [master] if master is not None else self.masters
         return min(
             wait_until(
@@ -385,7 +385,7 @@ class Pair:
         )
 
     def turns(self):
-        """Who polled, in the order of all polls, each turn once: as many as there were owners."""
+        """The indexes of the masters that polled, in order, with one entry per turn as owner."""
         polls = sorted(
             (stamp, nth) for nth, one in enumerate(self.masters) for stamp in one.stamps()
         )

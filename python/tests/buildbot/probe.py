@@ -1,4 +1,4 @@
-"""A service inside a real master that runs what a test asks it to: a coroutine, given as text."""
+"""A service inside a real master that runs a coroutine, which a test sends as text."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PERIOD = 0.05
 
 
 class Probe(BuildbotService):
-    """Looks for a request in the master's directory, and answers there."""
+    """Checks for a request in the master's directory, and writes the response there."""
 
     name = "Probe"
 

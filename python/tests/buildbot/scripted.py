@@ -1,4 +1,4 @@
-"""A poller, a step and a git that do what files in a directory tell them, for ``master.cfg``."""
+"""A poller, a step and a git that are controlled by files in a directory, for ``master.cfg``."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ exec git "$@"
 
 
 class InboxPoller(ReconfigurablePollingChangeSource, StateMixin):
-    """Adds each change in the inbox once. It reads a state, and stores none."""
+    """Adds each change in the inbox once. It reads state but stores none."""
 
     def poll(self):
         return defer.Deferred.fromCoroutine(self._poll())

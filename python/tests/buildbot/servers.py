@@ -1,6 +1,6 @@
 """Database servers for tests: Debian's PostgreSQL and MariaDB, on loopback.
 
-They run as ``nobody`` if the tests run as root, and keep their files in a directory of their own.
+They run as ``nobody`` if the tests run as root, and each keeps its files in its own directory.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _numbers = itertools.count(1)
 
 
 class Server:
-    """One database server. ``start`` after ``stop`` finds its data again."""
+    """One database server. Its data survives ``stop`` and ``start``."""
 
     def __init__(self, directory, port):
         self.directory = directory
@@ -143,7 +143,7 @@ class MariaDB(Server):
 
 @contextlib.contextmanager
 def running(kind):
-    """A running server of this kind, which is gone afterwards."""
+    """Runs a server of this kind, and removes it afterwards."""
     with tempfile.TemporaryDirectory(prefix="holdfast-sql-") as directory, reserved([0]) as [port]:
         server = kind(Path(directory), port)
         server.initialize()

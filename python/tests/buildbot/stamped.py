@@ -1,4 +1,4 @@
-"""Pollers that write down when they poll, for ``master.cfg`` files of tests."""
+"""Pollers that record when they poll, for the ``master.cfg`` files of tests."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class StampedGitPoller(GitPoller):
 
 
 class StampedPoller(ReconfigurablePollingChangeSource):
-    """A poller that does nothing else."""
+    """A poller that only stamps its polls."""
 
     def poll(self):
         stamp(self.master, self.name, "begin")

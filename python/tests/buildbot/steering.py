@@ -46,7 +46,7 @@ def renew_lease(master):
 
 
 def wait_queued(master):
-    """Waits until a master owns each change source or stands in its queue."""
+    """Waits until a master owns, or is queued for, each change source."""
     body = """
 ownership = layout._ownership
 if ownership.lease is None or len(ownership._wishes) < len(list(master.change_svc)):

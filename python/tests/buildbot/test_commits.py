@@ -17,11 +17,11 @@ from .masters import LEASE, Pair, Repository, git_source, holdfast, now
 COMMITS = scale(300, 12)
 FAULTS = scale(9, 3)
 FAULT_EVERY = scale(10.0, 1.0)
-"""Seconds from one fault to the next, beside what it takes until all is well again."""
+"""Seconds between faults, not counting the time to recover."""
 COMMITS_MAX = 5
-"""How many come at once at most, so that a poll has several changes to add."""
+"""The maximum number of commits at once, so that a poll has several changes to add."""
 AMID = scale(40, 6)
-"""Commits that a poll is interrupted in."""
+"""The number of commits in a poll that is interrupted."""
 SIGNAL_AT_THIRD_CHANGE = """
 import os
 added = []
@@ -31,7 +31,7 @@ def count(_key, change):
         os.kill(os.getpid(), {number})
 await master.mq.startConsuming(count, ('changes', None, 'new'))
 """
-"""Has a master signal itself: a signal from the test could come when the poll is over."""
+"""Makes a master signal itself, because a signal from the test could arrive after the poll."""
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,7 @@ def both(cluster, site, repository):
 
 
 def commit_on(repository, seconds):
-    """Commits for so long, a few at a time."""
+    """Commits for the given time, a few commits at once."""
     left, chance = COMMITS, random.Random(1)
     pause = threading.Event()
     while left:
@@ -86,7 +86,7 @@ def test_no_commit_is_missed_or_added_twice(both, repository):
         lambda: f"missing: {missing(both, added)}",
         scale(2 * HANG, HANG),
     )
-    # One more poll, for what might come twice.
+    # Wait for one more poll, which would reveal duplicates.
     both.wait_poll(both.wait_poll(now()))
     counted = counts(both, added)
     twice = [revision for revision in added if counted[revision] > 1]
@@ -94,13 +94,13 @@ def test_no_commit_is_missed_or_added_twice(both, repository):
         "Buildbot, commits under kill -9, SIGSTOP and SIGTERM in turn",
         f"{len(added)} commits, {FAULTS} faults: 0 missing, {len(twice)} added twice",
     )
-    # Of each that was killed or frozen one change may have been in flight: added, not marked.
+    # Each killed or frozen master may have had one change in flight: added but not marked.
     assert len(twice) <= FAULTS
     assert max(counted.values()) <= 2
 
 
-# B8: what the first owner has added, and not yet stored a state behind, is added by nobody else.
-# B6: and what it was about to add when it stood still, it does not add afterwards.
+# B8: changes that the first owner added before storing its state are not added again. B6: when it
+# resumes, it does not add the changes that it was about to add.
 @pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL])
 def test_owner_is_lost_amid_a_poll(both, repository, fault):
     both.start()
@@ -108,7 +108,7 @@ def test_owner_is_lost_amid_a_poll(both, repository, fault):
     assert owner.ask(SIGNAL_AT_THIRD_CHANGE.format(number=int(fault))) is None
     added = repository.commit(AMID)
     wait_until(owner.is_halted, "nothing is added")
-    # Its database may be locked for as long as it stands still.
+    # Its database may be locked as long as it is frozen.
     assert owner.is_polling(), "the poll was over too early"
     wait_until(lambda: added[-1] in heir.changes(), "the heir does not add the rest")
     if fault is signal.SIGSTOP:
@@ -119,13 +119,13 @@ def test_owner_is_lost_amid_a_poll(both, repository, fault):
     counted = counts(both, added)
     assert missing(both, added) == []
     assert sum(counted.values()) - len(added) <= 1
-    # What the first owner has last said of how far it was does not count.
+    # The progress that the first owner stored last does not count.
     more = repository.commit(2)
     wait_until(lambda: missing(both, more) == [], "the heir does not go on")
     assert max(counts(both, more).values()) == 1
 
 
-# B8: a poll that is stopped half way does not forget the branches that it has not come to.
+# B8: a poll that is stopped halfway does not forget the branches that it has not reached.
 def test_poll_that_is_stopped_keeps_its_state(both, repository):
     owner, heir = both.start().owner()
     body = """
@@ -152,7 +152,7 @@ def test_poll_that_is_stopped_keeps_its_state(both, repository):
     wait_until(lambda: heir.changes()[-2:] == added, "the heir has missed commits")
 
 
-# B4: what reacts to a change is no part of the poll that adds it.
+# B4: code that reacts to a change is not part of the poll that adds it.
 def test_state_of_a_reaction_is_stored_at_once(both):
     owner, _ = both.start().owner()
     body = """
@@ -177,7 +177,7 @@ def test_state_of_a_reaction_is_stored_at_once(both):
     assert owner.ask(body) == ["r", 0]
 
 
-# B6: a poll whose claim is gone adds and stores nothing, whether or not it was told.
+# B6: a poll that has lost its claim adds and stores nothing, even if it was not notified.
 def test_poll_without_its_claim_changes_nothing(both):
     owner, _ = both.start().owner()
     body = """
@@ -206,7 +206,7 @@ def test_poll_without_its_claim_changes_nothing(both):
 
 
 def counts(both, revisions):
-    """How often each of the revisions is a change of one of the masters."""
+    """Counts how often the masters have added each revision."""
     return Counter(
         revision
         for master in both.masters
@@ -216,6 +216,6 @@ def counts(both, revisions):
 
 
 def missing(both, revisions):
-    """Those of the revisions that are no change of any master."""
+    """Returns the revisions that no master has added."""
     found = counts(both, revisions)
     return [revision for revision in revisions if not found[revision]]

@@ -1,4 +1,4 @@
-"""Two masters with a GitPoller: one polls, and the other one as soon as the first cannot."""
+"""Two masters with a GitPoller: one polls, and the other takes over when the first cannot."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from tests.support.scale import HANG, bound, report, scale, summary
 from .masters import LEASE, now
 
 HEARTBEAT = 60.0
-"""Of Buildbot, in seconds: a literal in ``BuildMaster.create_child_services``."""
+"""Buildbot's heartbeat in seconds: a literal in ``BuildMaster.create_child_services``."""
 
 
 @pytest.fixture
 def claimant(pair_cluster, pair_namespace):
-    """Gives the claim on the pair's change source as the cluster has it, or None."""
+    """Returns the cluster's claim on the pair's change source, or None."""
     with pair_cluster.client(namespace=pair_namespace) as client:
         yield lambda: client.changesources.list_changesources()[0].claimant
 
 
-# B4: one of them polls, and goes on to.
+# B4: one master polls, and keeps polling.
 def test_exactly_one_master_polls(pair):
     turns = len(pair.turns())
     at = now()
@@ -38,7 +38,7 @@ def test_killed_owner_is_followed_within_its_lease(pair, claimant):
     for _ in range(scale(10, 1)):
         owner, heir = pair.start().owner()
         turns = len(pair.turns())
-        # It has the lease that it was configured with: the default never has so little left.
+        # It uses the configured lease: the default lease never has so little time left.
         assert claimant().lease_remaining <= LEASE
         at = owner.kill()
         took.append(pair.wait_poll(at, master=heir) - at)
@@ -53,7 +53,7 @@ def test_killed_owner_is_followed_within_its_lease(pair, claimant):
     assert max(took) <= bound(LEASE + 0.5)
 
 
-# B6: a master that is stopped in good order hands over at once, and only when it polls no more.
+# B6: a master that stops cleanly hands over at once, but only after it has stopped polling.
 def test_stopped_owner_hands_over(pair, claimant):
     took = []
     for _ in range(scale(10, 1)):
@@ -61,7 +61,7 @@ def test_stopped_owner_hands_over(pair, claimant):
         held = claimant()
         at = owner.signal(signal.SIGTERM)
         owner.process.wait(HANG)
-        # It has given its claim back; a lease that is left to expire would still hold it.
+        # It has released its claim. A lease left to expire would still hold it.
         after = claimant()
         assert after is None or after.token != held.token
         polled = pair.wait_poll(at, master=heir)
@@ -71,7 +71,7 @@ def test_stopped_owner_hands_over(pair, claimant):
     assert max(took) <= bound(0.3)
 
 
-# B6: a master that stood still for longer than its lease never polls on what it believed before.
+# B6: a master that was frozen for longer than its lease never polls under its stale claim.
 def test_frozen_owner_makes_no_stray_poll(pair):
     strays = 0
     rounds = scale(15, 1)
@@ -81,7 +81,7 @@ def test_frozen_owner_makes_no_stray_poll(pair):
         at = owner.signal(signal.SIGSTOP)
         pair.wait_poll(at, master=heir)
         woke = owner.signal(signal.SIGCONT)
-        # It has seen what happened when it has asked for its turn again.
+        # Once it has queued again, it knows that it lost the claim.
         owner.wait_log("is not owned by this master any more")
         pair.wait_poll(now(), master=heir)
         strays += len(owner.polls_since(woke))
@@ -89,7 +89,7 @@ def test_frozen_owner_makes_no_stray_poll(pair):
     assert strays == 0
 
 
-# B6: the look at the clock alone keeps it from polling, also if nobody tells it of the loss.
+# B6: the clock check alone keeps it from polling, even if it is never notified of the loss.
 def test_frozen_owner_that_is_not_told_makes_no_stray_poll(pair):
     owner, heir = pair.owner()
     owner.forget_log()
@@ -98,7 +98,7 @@ def test_frozen_owner_that_is_not_told_makes_no_stray_poll(pair):
     pair.wait_poll(at, master=heir)
     woke = owner.signal(signal.SIGCONT)
     owner.wait_log("is not owned by this master any more")
-    # It has still to believe that it is active, and its poller to run.
+    # It must still consider itself active, and its poller must still be running.
     still = "[source] = master.change_svc; return source.active and source.doPoll.running"
     assert owner.ask(still) is True
     pair.wait_poll(now() + 2, master=heir)

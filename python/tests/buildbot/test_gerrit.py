@@ -1,4 +1,4 @@
-"""Events of Gerrit: which of them are one change, and what is added without the cluster."""
+"""Gerrit events: which ones count as the same change, and what is added without the cluster."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_events_of_one_patch_set_are_several_changes():
     created, comment = change("patchset-created"), change("comment-added")
     assert key_of(created) != key_of(comment)
     assert key_of(comment) == key_of(change("comment-added", read_at="later"))
-    # Marks of other change sources are as they were.
+    # Marks of other change sources are unchanged.
     assert key_of({"revision": "f00", "properties": {"pr": 1}}) == key_of({"revision": "f00"})
 
 

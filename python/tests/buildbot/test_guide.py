@@ -1,4 +1,4 @@
-"""The guide for a database on each master runs as typed, with the masters that it makes."""
+"""The guide for one database per master runs as written, with the masters that it creates."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from tests.support.tls import files_with_secret
 
 @pytest.fixture
 def installed(site):
-    """Arguments of ``Guide``: the installed package, or as if that of this checkout were."""
+    """Arguments for ``Guide``: the installed package, or this checkout posing as installed."""
     with contextlib.suppress(importlib.metadata.PackageNotFoundError):
         importlib.metadata.distribution("holdfast-cluster")
         return {"binary": str(Path(sys.executable).with_name("holdfast")), "libraries": ""}
     return {"binary": binary(), "libraries": site.env()["PYTHONPATH"]}
 
 
-# It runs a dozen programs of Buildbot in turn; each block has the limit against hangs.
+# It runs a dozen Buildbot programs in turn. Each block has its own hang limit.
 @pytest.mark.timeout(15 * HANG)
 def test_all_blocks_of_the_guide_run(installed, tmp_path):
     with planned_cluster() as cluster:
@@ -37,7 +37,7 @@ def test_all_blocks_of_the_guide_run(installed, tmp_path):
                     guide.run(block)
             assert files_with_secret(tmp_path, tmp_path / "master-a/ci.credential") == []
         finally:
-            # Those of a page that was not worked through.
+            # Masters left running by a page that did not finish.
             for running in tmp_path.glob("master-*/twistd.pid"):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(int(running.read_text()), signal.SIGKILL)

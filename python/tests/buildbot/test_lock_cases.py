@@ -1,4 +1,4 @@
-"""L4, L6: the rarer ways of a ``util.HoldfastLock``. Collected at full scale, or by its name."""
+"""L4, L6: rarer cases of ``util.HoldfastLock``. Collected at full scale, or by name."""
 
 from __future__ import annotations
 

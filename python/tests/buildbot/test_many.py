@@ -1,4 +1,4 @@
-"""Many change sources change hands at once."""
+"""Many change sources change owner at once."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.scale import bound, report, scale
 from .masters import LEASE, Pair, holdfast
 
 
-# C6, B7: all change sources of a dead master poll at the other one within a second of its lease.
+# C6, B7: the other master polls all of a dead master's sources within a second of lease expiry.
 def test_all_sources_move_at_once(cluster, site):
     sources = scale(200, 20)
     config = holdfast(cluster, "many") + (
@@ -19,7 +19,7 @@ def test_all_sources_move_at_once(cluster, site):
     owner, heir = both.masters
     try:
         owner.start().wait_running()
-        # Those that it got only behind the start have polled by themselves, and poll once more.
+        # Sources that it acquired only after startup have already polled, and now poll again.
         owner.ask("return [s.force() for s in master.change_svc]")
         wait_until(lambda: len(owner.first_polls()) == sources, "not all are polled")
         heir.start().wait_running()

@@ -1,4 +1,4 @@
-"""What the cluster knows is known by name: state is kept where it belongs, ids stay local (B4)."""
+"""The cluster identifies everything by name: state is in the right place, ids are local (B4)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.scale import bound
 
 @pytest.fixture(autouse=True)
 def _other_ids(pair):
-    """One more object in one of the databases: the same id is not the same thing in both."""
+    """Adds an object to one database, so that the same id means different things in the two."""
     pair.masters[0].ask("await master.db.state.getObjectId('shift', 'test')")
 
 
@@ -30,14 +30,14 @@ def get(master, name, kind, key):
     return master.ask(GET.format(name=name, kind=kind, key=key))
 
 
-# B4: what no scheduler and no change source says is common to all masters.
+# B4: state that belongs to neither a scheduler nor a change source is shared by all masters.
 def test_other_objects_are_shared(pair):
     first, second = pair.masters
     assert put(first, "mine", "tests.Mine", "key", [1, {"a": None}]) is None
     assert get(second, "mine", "tests.Mine", "key") == [1, {"a": None}]
 
 
-# B4: what a scheduler says is about rows of its own master's database.
+# B4: a scheduler's state refers to rows in its own master's database.
 @pytest.mark.parametrize(
     ("name", "kind", "key"),
     [
@@ -54,7 +54,7 @@ def test_state_of_schedulers_stays_local(pair, name, kind, key):
     assert get(second, name, kind, key) == "none"
 
 
-# B6, S8: only the owner writes what its change source has seen.
+# B6, S8: only the owner writes the state of a change source.
 def test_state_of_a_change_source_is_its_owners(pair):
     owner, other = pair.owner()
     kind = "StampedGitPoller"
@@ -91,7 +91,7 @@ def test_change_sources_have_local_ids(pair):
     assert other.ask(body) == [name, other.ask("return master.name"), 0, None]
 
 
-# Buildbot cleans up behind masters that it takes for dead: that frees nothing here.
+# Buildbot cleans up after masters that it considers dead. That releases no claim in the cluster.
 def test_housekeeping_is_harmless(pair):
     owner, other = pair.owner()
     turns = len(pair.turns())

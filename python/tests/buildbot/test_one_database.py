@@ -12,7 +12,7 @@ from tests.support.scale import bound
 from .masters import LEASE, Pair, Repository, git_source, holdfast, now
 
 HEARTBEAT = 3.0
-"""Of the masters, in seconds; Buildbot's own is 60."""
+"""The masters' heartbeat interval, in seconds. Buildbot's own is 60."""
 SHARED = "uses the same database"
 
 
@@ -47,7 +47,7 @@ def owners(cluster):
 
 
 def idle(cluster, master):
-    """Why a master owns nothing, as the command line tells operators."""
+    """Returns the reason why a master owns nothing, as the command line shows it."""
     name = master.ask("return master.name")
     listing = ("master", "list", "--namespace", "one-database", "--output", "json")
     listed = json.loads(cluster.run(*listing))["masters"]
@@ -76,7 +76,7 @@ def is_built(master):
     return wait_until(lambda: master.ask(body), "the newest change is not built")
 
 
-# One master alone takes part; as soon as another one uses its database, neither does.
+# The plug-in works on a lone master. Once a second master uses the database, it works on neither.
 def test_two_masters_with_the_plugin(masters, cluster, repository):
     first, second, _ = masters
     first.start().wait_running()
@@ -93,7 +93,7 @@ def test_two_masters_with_the_plugin(masters, cluster, repository):
     assert is_polled_once(masters, repository)
 
 
-# The other one was stopped: the database is the first one's own again.
+# The other master was stopped, so the first has the database to itself again.
 def test_other_master_is_gone(masters, cluster, repository):
     first, second, _ = masters
     second.stop()
@@ -109,7 +109,7 @@ def test_other_master_is_gone(masters, cluster, repository):
     assert is_built(first)
 
 
-# A master without the plug-in polls what Buildbot gives it, and not what the first one owns.
+# A master without the plug-in polls the sources that Buildbot gives it, not the first master's.
 def test_other_master_is_without_the_plugin(masters, cluster, repository):
     first, _, stock = masters
     at = now()
@@ -121,7 +121,7 @@ def test_other_master_is_without_the_plugin(masters, cluster, repository):
     stock.kill()
 
 
-# The row of a master that has crashed stays active. A master of another name goes on without it.
+# The row of a crashed master stays active. A master with a different name carries on regardless.
 def test_container_comes_back_under_another_name(masters, repository):
     first, second, _ = masters
     first.kill()

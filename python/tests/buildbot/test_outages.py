@@ -1,4 +1,4 @@
-"""Nodes that die, a cluster that is down: polling goes on or resumes, never twice at a moment."""
+"""When nodes die or the cluster is down, polling continues or resumes, on one master at a time."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from .cut import CUT
 from .masters import LEASE, now
 
 INTERVAL = 1.0
-"""From one poll of the GitPoller to the next, in seconds."""
+"""The GitPoller's poll interval, in seconds."""
 
 
 @pytest.fixture(scope="module")
 def pair_cluster():
-    """Whole when a test ends."""
+    """A cluster that is healthy again after each test."""
     with run_cluster(elections=QUICK_ELECTIONS) as own:
         yield own
 
@@ -27,7 +27,7 @@ def longest_gap(pair, since, until):
     return max(later - earlier for earlier, later in zip(polls, polls[1:]))
 
 
-# M7, G3: the leader is killed, and then each node, so also the one that the owner talks to.
+# M7, G3: kills the leader, then each node, including the one that the owner talks to.
 @pytest.mark.parametrize("node", scale(["leader", "n1", "n2", "n3"], ["leader"]))
 def test_polling_survives_a_node(pair_cluster, pair, node):
     turns = len(pair.turns())
@@ -43,7 +43,7 @@ def test_polling_survives_a_node(pair_cluster, pair, node):
     assert len(pair.turns()) <= turns + 1
 
 
-# M5, B6: who is cut off from the cluster stops before the other one begins, and does not go on.
+# M5, B6: a master that is cut off stops before the other one begins, and does not resume.
 def test_owner_is_cut_off(pair):
     for _ in range(scale(5, 1)):
         owner, heir = pair.owner()
@@ -62,12 +62,12 @@ def test_owner_is_cut_off(pair):
             f"polls until {last - at:.2f} s, its heir from {taken - at:.2f} s on",
         )
         assert taken - at <= bound(LEASE + 0.5)
-        # Both live, and it is not the first one's turn.
+        # Both masters are alive, and it is not the first one's turn.
         pair.wait_poll(now() + scale(LEASE, INTERVAL), master=heir)
         assert len(pair.turns()) == turns + 1
 
 
-# B5: masters start without a cluster, and one is active as soon as there is one.
+# B5: masters start without a cluster, and one becomes active as soon as the cluster is up.
 def test_start_without_a_cluster(pair_cluster, pair):
     pair.stop()
     pair_cluster.stop()
@@ -90,8 +90,8 @@ def test_start_without_a_cluster(pair_cluster, pair):
     assert len(pair.turns()) == turns
 
 
-# G4, B6: the cluster was deleted, and another one formed at its ports (`down --purge` and `up`).
-# Running masters take their change sources there, and one of them polls.
+# G4, B6: the cluster is deleted and a new one is formed on its ports (`down --purge` and `up`).
+# Running masters claim their change sources there, and one of them polls.
 def test_masters_go_on_with_a_cluster_that_has_replaced_theirs(pair_cluster, pair_namespace, pair):
     pair_cluster.replace()
     back = now()

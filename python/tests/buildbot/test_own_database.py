@@ -1,4 +1,4 @@
-"""A master's own database fails, or has the remains of a crashed master: no work is lost (B8)."""
+"""No work is lost if a master's database fails or has a crashed master's leftovers (B8)."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def fail(**stamp):
     return add(**stamp)
 master.db.sourcestamps.findSourceStampId = fail
 """
-"""Lets a master fail to add revisions, each so many times."""
+"""Makes a master fail to add each revision a given number of times."""
 
 
 @pytest.fixture(scope="module")
@@ -84,7 +84,7 @@ def both(_both, proxy):
 
 
 def added(masters, revisions):
-    """Those of the revisions that are changes, as often as they are."""
+    """Returns the revisions that were added as changes, including duplicates."""
     found = [revision for master in masters for revision in master.changes()]
     return sorted((one for one in found if one in revisions), key=revisions.index)
 
@@ -147,7 +147,7 @@ def test_only_master_polls_when_its_database_is_back(both, repository, proxy):
         owner.ask(LAYOUT + "layout._ownership.resume()")
 
 
-# A failure that passes loses nothing. One that stays must not hold up all later changes.
+# A transient failure loses nothing. A permanent one must not block all later changes.
 def test_change_that_cannot_be_added(both, repository):
     other, owner = both
     give_all(owner, other)

@@ -1,4 +1,4 @@
-"""Every poller of Buildbot goes on where the last owner stopped, whatever it stores, and where."""
+"""Every Buildbot poller resumes where the last owner stopped, however it stores its progress."""
 
 from __future__ import annotations
 
@@ -53,9 +53,9 @@ def is_polling(poller):
 while any(map(is_polling, pollers)):
     await task.deferLater(master.reactor, 0.01)
 """
-"""Waits until all pollers have polled for whatever reason they had."""
+"""Waits until all pollers have finished their pending polls."""
 POLL = WAIT.replace("while", "for poller in pollers:\n    poller()\nwhile")
-"""Has all pollers poll once, and waits until they have."""
+"""Makes all pollers poll once, and waits until they finish."""
 
 
 class HgRepository:
@@ -85,7 +85,7 @@ class HgRepository:
 
 
 class Places:
-    """What there is to poll."""
+    """The repositories and services to poll."""
 
     def __init__(self, path):
         self.forge = Forge()
@@ -109,7 +109,7 @@ class Places:
         )
 
     def gerrit(self, revision):
-        """Something is pushed to Gerrit."""
+        """Simulates a push to Gerrit."""
         with self._stream.open("a") as stream:
             stream.write(self.forge.event(revision) + "\n")
 
@@ -125,7 +125,8 @@ def places(tmp_path_factory):
 def both(cluster, site, places):
     """Two masters: the first one has polled without the plug-in before."""
     first = site.master("pollers-a", places.config)
-    # Its clone has more than what is polled, so revisions have other numbers than in the other one.
+    # Its clone has more than the polled branch, so its revision numbers differ from the other
+    # clone's.
     places.hg.hg("clone", "-q", "-U", str(places.hg.path), str(first.path / "hg"))
     second = site.master("pollers-b", holdfast(cluster, "pollers", lease=LEASE) + places.config)
     pair = Pair(first, second)
@@ -134,7 +135,7 @@ def both(cluster, site, places):
 
 
 def added(both):
-    """How often each revision was added, by either of them."""
+    """Counts how often each revision was added, by either master."""
     return Counter(revision for master in both.masters for revision in master.changes())
 
 
@@ -145,7 +146,7 @@ def wait_added(both, revisions):
     wait_until(lambda: not missing(), lambda: f"not added: {missing()}")
 
 
-# B4: the plug-in goes on from what the master has seen without it, under whatever name it is kept.
+# B4: the plug-in resumes from the progress that the master stored without it, under any name.
 def test_what_was_seen_is_not_announced_again(both, cluster, places):
     first, second = both.masters
     places.forge.pulls = {1: 1}
@@ -170,8 +171,8 @@ def test_what_was_seen_is_not_announced_again(both, cluster, places):
     assert second.changes() == []
 
 
-# B6: a pull request that is stored as seen, and not added yet when its owner stands still, is not
-# lost: stock Buildbot would add it afterwards.
+# B6: a pull request is not lost if its owner freezes after storing it as seen but before adding it.
+# Stock Buildbot would add it afterwards.
 def test_owner_stands_still_between_seen_and_added(both, places):
     first, _ = both.masters
     places.forge.asked_files.clear()
@@ -188,7 +189,7 @@ def test_owner_stands_still_between_seen_and_added(both, places):
     assert added(both)["github-2"] == 1
 
 
-# B8: revisions mean the same to the next owner; what came in between is added, and once.
+# B8: revisions mean the same to the next owner, which adds each new one exactly once.
 def test_next_owner_goes_on_where_the_last_one_stopped(both, places):
     _, owner = both.masters
     before = added(both)

@@ -210,7 +210,7 @@ def test_hooks_wait_for_the_cluster_and_coalesce(both):
     assert len(polls_since(owner, at)) <= 2
 
 
-# A master that starts to own a free change source does not poll by itself: pollAtLaunch is off.
+# A master that acquires a free change source does not poll by itself: pollAtLaunch is off.
 def test_hook_waits_for_an_owner(both, stored):
     owner, standby = both
 

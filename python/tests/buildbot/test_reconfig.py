@@ -1,4 +1,4 @@
-"""The plug-in comes to running masters, and leaves them; and is looked at without a cluster."""
+"""Adding the plug-in to running masters, removing it, and checking it without a cluster."""
 
 from __future__ import annotations
 
@@ -66,7 +66,8 @@ def test_comes_during_a_poll(cluster, site, repository):
         master.stop()
 
 
-# B4: by SIGHUP it takes what polls already, and what that has seen; taken out it gives that back.
+# B4: when added by SIGHUP, the plug-in takes over running pollers and their progress. When removed,
+# it hands them back.
 def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
     without = git_source(repository, pollInterval=0.5)
     config = plugin(cluster, "hot") + without
@@ -80,7 +81,7 @@ def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
             master.ask("[source] = master.change_svc; source.force()")
             wait_until(lambda master=master: master.changes() == seen, "stock does not poll")
 
-        # What nobody has seen yet is not taken for old by what is new.
+        # Commits that no master has seen yet are not mistaken for old ones after the change.
         seen_by_owner = seen + repository.commit(2)
         reconfigure(both.masters[0], config)
         reconfigure(both.masters[1], config)
@@ -93,7 +94,7 @@ def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
         assert other.polls_since(at) == []
         assert other.changes() == seen
 
-        # In a namespace of its own it shares with nobody.
+        # In a separate namespace, it shares nothing with other masters.
         reconfigure(other, plugin(cluster, "hot, elsewhere") + without)
         both.wait_poll(now(), master=other)
         reconfigure(other, config)
@@ -101,7 +102,7 @@ def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
         both.wait_poll(at + 1, master=owner)
         assert other.polls_since(at) == []
 
-        # The one that leaves polls on by itself; the other one is the only one in the cluster.
+        # The master that leaves keeps polling alone. The other is now the only one in the cluster.
         reconfigure(owner, without)
         both.wait_poll(now(), within=bound(5), master=owner)
         both.wait_poll(now(), within=bound(5), master=other)
@@ -115,7 +116,7 @@ def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
 
 @pytest.fixture
 def deaf():
-    """An endpoint where somebody listens, and nobody should come."""
+    """A listening endpoint that nothing should connect to."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
         yield listener
@@ -132,7 +133,7 @@ def run_buildbot(site, *args):
     )
 
 
-# B2: what only looks at the configuration connects to nothing.
+# B2: commands that only read the configuration do not connect.
 @pytest.mark.parametrize("command", ["checkconfig", "upgrade-master"])
 def test_connects_to_nothing(site, repository, deaf, command):
     port = deaf.getsockname()[1]
@@ -146,7 +147,7 @@ def test_connects_to_nothing(site, repository, deaf, command):
     shutil.rmtree(master.path)
 
 
-# G11: a mistake is told by name and value, by checkconfig.
+# G11: checkconfig reports a bad setting with its name and value.
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
@@ -165,7 +166,7 @@ def test_mistakes_are_told(arguments, told):
     assert told in str(raised.value)
 
 
-# B4: a change source that the cluster would refuse does not pass, wherever it is in the file.
+# B4: a change source that the cluster would refuse fails the check, wherever it is in the file.
 @pytest.mark.parametrize(("size", "told"), [(1024, ""), (1025, "1,025 bytes; the limit is 1,024")])
 def test_names_of_change_sources_are_checked(size, told):
     sources = [GitPoller("/repository", name="n" * size)]

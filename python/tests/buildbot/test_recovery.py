@@ -1,4 +1,4 @@
-"""Two of three disks are lost: masters go on in the recovered cluster as they are (N6)."""
+"""After two of three disks are lost, masters continue unchanged in the recovered cluster (N6)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ def test_masters_go_on_after_a_recovery(site, tmp_path):
                 shutil.rmtree(directory)
             owner.wait_log("is not owned by this master any more")
             wait_until(lambda: not owner.is_polling(), "the last poll does not end")
-            # Only a poller that has its state back announces these; a new one starts behind them.
+            # Only a poller that has its state back announces these. A new one would start after
+            # them.
             repository.commit(3)
             cluster.run("recover", shutil.move(survivor, f"{survivor}.old"), "--into", survivor)
             at = now()

@@ -1,4 +1,4 @@
-"""Two masters under one name: the second one is refused, and told who is the first (M3)."""
+"""Two masters with one name: the second is refused, and told who the first is (M3)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .masters import IDLE_SOURCE, Pair, holdfast, now
 LEASE = lasting(1.0)
 
 
-# M3: the first one does not notice; the second one takes its place when it is gone.
+# M3: the first master is unaffected, and the second takes its place when it is gone.
 def test_second_master_of_a_name_is_refused(cluster, site):
     config = holdfast(cluster, "rivals", lease=LEASE, master_name="the-one")
     config += IDLE_SOURCE
@@ -21,7 +21,7 @@ def test_second_master_of_a_name_is_refused(cluster, site):
     try:
         first.start().wait_running()
         both.wait_poll(0, master=first)
-        # As in a copied directory: with the secret that the first one has shown.
+        # As in a copied directory, it has the same secret as the first master.
         shutil.copy2(first.path / INSTANCE_FILE, second.path)
         second.start().wait_running()
         second.wait_log("refused: a second master under the name 'the-one'")
@@ -30,7 +30,7 @@ def test_second_master_of_a_name_is_refused(cluster, site):
         assert str(first.path) in said
         assert f"pid {first.process.pid}" in said
 
-        # Several of its tries later nothing has changed, and nothing more is said.
+        # After several retries, nothing has changed and nothing more is logged.
         first.forget_log()
         until = now() + scale(3, 2) * LEASE
         both.wait_poll(until, master=first)

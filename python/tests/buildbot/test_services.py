@@ -1,4 +1,4 @@
-"""State of services that poll nothing: in the cluster, whichever service starts first (B4)."""
+"""Services that do not poll keep their state in the cluster, whatever the start order (B4)."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ finally:
 
 
 def counts(cluster):
-    """What the cluster has."""
+    """Returns the counts stored in the cluster."""
     with cluster.client(namespace="counters") as client:
         ids = [client.state.get_object_id(f"counter-{n}", "Counter") for n in range(5)]
         return [json.loads(client.state.get(one, "count").value) for one in ids]
@@ -55,14 +55,14 @@ def test_counters_count_every_start(cluster, site, monkeypatch):
     try:
         master.start().wait_running()
         assert master.ask(FOUND) == [0] * 5
-        # It comes to counters that run.
+        # Add the plug-in while the counters are running.
         reconfigure(master, config)
         master.stop()
-        # Buildbot starts services in the order of a set of names: the plug-in between the counters.
+        # Buildbot starts services in set order. This seed puts the plug-in between the counters.
         monkeypatch.setenv("PYTHONHASHSEED", "2")
         master.start().wait_running()
         assert master.ask(FOUND) == [1] * 5
-        # No start waits for the cluster (B5); what is counted meanwhile is not lost.
+        # Startup does not wait for the cluster (B5), and counts made meanwhile are not lost.
         master.stop()
         (master.path / CUT).touch()
         master.start().wait_running()
@@ -71,14 +71,14 @@ def test_counters_count_every_start(cluster, site, monkeypatch):
         (master.path / CUT).unlink()
         wait_until(lambda: counts(cluster) == [3] * 5, "the counts are lost")
         assert master.ask(COUNTED) == [3] * 5
-        # Nor does a reconfiguration wait, and what is set in it stays.
+        # A reconfiguration does not wait either, and state set during it is kept.
         (master.path / CUT).touch()
         assert master.ask(SET_IN_RECONFIG) is None
         (master.path / CUT).unlink()
         stands = [3, 3, 3, 3, 10]
         wait_until(lambda: counts(cluster) == [10, 3, 3, 3, 3], "what was set is lost")
         assert sorted(master.ask(COUNTED)) == stands
-        # The plug-in goes, and what they have counted stays.
+        # Removing the plug-in keeps the counts.
         reconfigure(master, without)
         assert sorted(master.ask(COUNTED)) == stands
     finally:

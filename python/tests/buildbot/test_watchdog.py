@@ -1,4 +1,4 @@
-"""A master keeps its change sources while it is busy, and not while it can do nothing (B7)."""
+"""A busy master keeps its change sources, and an unresponsive one loses them (B7)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def pair_source(pair_source):
 
 @contextlib.contextmanager
 def blocked(master):
-    """Has the reactor do nothing else meanwhile."""
+    """Blocks the reactor for the duration."""
     flag = master.path / "blocked"
     body = f"""
     import pathlib, time
@@ -41,7 +41,7 @@ def blocked(master):
         asked.join()
 
 
-# B7: the thread keeps the lease of a reactor that is busy for longer than that lease.
+# B7: the renewal thread keeps the lease alive while the reactor is busy for longer than the lease.
 def test_busy_reactor_keeps_its_sources(pair):
     owner, other = pair.owner()
     at = now()
@@ -50,7 +50,7 @@ def test_busy_reactor_keeps_its_sources(pair):
     assert other.polls_since(at) == []
 
 
-# B7: one that does nothing any more is followed, and begins nothing when it wakes up.
+# B7: a hung master is replaced, and starts nothing when it wakes up.
 def test_dead_reactor_loses_its_sources(pair):
     owner, heir = pair.owner()
     owner.forget_log()
@@ -63,7 +63,7 @@ def test_dead_reactor_loses_its_sources(pair):
     assert owner.polls_since(taken) == []
 
 
-# B7: so is one whose own database does not answer; and it comes back when that does.
+# B7: so is a master whose database does not answer. It returns when the database does.
 def test_hung_database_loses_its_sources(pair):
     for _ in range(2):
         owner, heir = pair.owner()
@@ -76,5 +76,5 @@ def test_hung_database_loses_its_sources(pair):
             assert f"its database has not answered for {WATCHDOG:g} s" in owner.log()
             pair.wait_poll(now(), master=heir)
             assert owner.polls_since(taken) == []
-        # The next time it is the heir.
+        # In the next round, it is the heir.
         wait_until(lambda o=owner: "as master" in o.log()[o._log_from :], "it does not return")

@@ -1,4 +1,4 @@
-"""The dashboard asks for what nodes export, and the package has the unit that the manual shows."""
+"""The dashboard queries metrics that nodes export, and the package has the manual's unit file."""
 
 from __future__ import annotations
 

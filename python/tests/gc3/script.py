@@ -1,4 +1,4 @@
-"""A session-based script as users write them; it knows nothing of where its tasks are kept."""
+"""A typical session-based script, which does not know where its tasks are stored."""
 
 from __future__ import annotations
 

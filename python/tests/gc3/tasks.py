@@ -1,4 +1,4 @@
-"""Tasks that the tests store: they are found by their module when they come back."""
+"""Tasks that the tests store. Loading finds their classes through this module."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from gc3libs.workflow import ParallelTaskCollection, SequentialTaskCollection
 
 
 class Job(Persistable):
-    """As little as GC3Pie stores."""
+    """The smallest object that GC3Pie stores."""
 
     def __init__(self, command="", *children):
         super().__init__()
@@ -30,13 +30,13 @@ class Echo(gc3libs.Application):
 
 
 def collection(size):
-    """A collection of so many applications."""
+    """Returns a collection with the given number of applications."""
     tasks = [Echo(str(nth)) for nth in range(size)]
     return ParallelTaskCollection(tasks, output_dir="/nowhere", jobname="collection")
 
 
 def nested(depth):
-    """Collections in one another, with an application in the innermost."""
+    """Returns nested collections, with an application in the innermost."""
     task = Echo("innermost")
     for nth in range(depth):
         task = SequentialTaskCollection([task], output_dir="/nowhere", jobname=f"level-{nth}")

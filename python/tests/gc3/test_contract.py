@@ -1,4 +1,4 @@
-"""What GC3Pie's own stores do, where they are right: the same tests run on them and on ours."""
+"""The same tests run on GC3Pie's own stores and on ours, wherever theirs behave correctly."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_children_are_stored_on_their_own(open_store):
     assert open_store().load(shared.persistent_id).command == "shared"
 
 
-# P3: GC3Pie's own stores pass over what does not say that it has changed.
+# P3: GC3Pie's own stores skip objects that are not flagged as changed.
 def test_changes_of_children_are_saved_with_their_parent(open_store, kind):
     store = open_store()
     child = Job("one")
@@ -105,7 +105,7 @@ def test_changes_of_children_are_saved_with_their_parent(open_store, kind):
     assert open_store().load(id_).children[0].command == "three"
 
 
-# What sessions, and GC3Pie's engine, save is what says that it has changed.
+# Sessions and GC3Pie's engine save the objects that are flagged as changed.
 def test_same_objects_count_as_changed_after_a_load(open_store):
     store = open_store()
     tasks = collection(1)
@@ -150,7 +150,7 @@ def test_collections_of_applications(open_store):
     assert [task.jobname for task in found.tasks] == ["echo-0", "echo-1", "echo-2"]
     assert [task.execution.state for task in found.tasks] == ["NEW", "SUBMITTED", "NEW"]
     assert found.jobname == "collection"
-    # What it was given lives on: its own state, and the listener for changes of it.
+    # The task still works: it has its own state, and the listener for state changes.
     found.tasks[0].execution.state = Run.State.SUBMITTED
     assert found.tasks[0].changed
 

@@ -1,4 +1,4 @@
-"""The guide for GC3Pie runs, where GC3Pie is."""
+"""The GC3Pie guide runs, in environments that have GC3Pie."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sessions and objects that exist already are moved to a cluster."""
+"""Moving existing sessions and objects to a cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.gc3.tasks import Echo, Job, collection
 
 @pytest.fixture(params=["file", "sqlite"])
 def session(request, tmp_path):
-    """A session of GC3Pie alone; two of its tasks share their parameters."""
+    """A plain GC3Pie session in which two tasks share their parameters."""
     url = None if request.param == "file" else f"sqlite:///{tmp_path}/jobs.db"
     session = Session(str(tmp_path / "s"), store_or_url=url)
     first, second, tasks = Echo("first"), Echo("second"), collection(3)
@@ -45,7 +45,7 @@ def test_session_is_on_the_cluster_as_it_was(session, url):
     assert [task.execution.state for task in tasks.tasks] == ["NEW", "SUBMITTED", "NEW"]
     assert list(again.tasks) == [task.persistent_id for task in again]
     assert len(make_store(url).list()) == 7
-    # The way back: what was there is there, two of the files under other names.
+    # The move can be undone: all original files remain, two of them under other names.
     for name in ("store.url", "session_ids.txt"):
         assert (session / f"{name}.old").read_bytes() == before.pop(name)
     for file in session.parent.rglob("*"):
@@ -80,7 +80,7 @@ def test_move_that_broke_off_goes_on(session, url, monkeypatch, step):
             patched.setattr("holdfast.gc3.moving._finish", break_off)
         with pytest.raises(StoreUnavailable):
             move(str(session), url)
-    # Either as it was, or it says that it is not whole.
+    # The session is either unchanged, or reports that it is incomplete.
     if step == "the index":
         with pytest.raises(ForeignId):
             Session(str(session))
@@ -105,7 +105,7 @@ def test_session_that_went_on_elsewhere_is_moved_as_it_is_then(session, url):
     assert len(make_store(url).list()) == 8
 
 
-# GC3Pie passes over tasks that are not there, and then writes an index without them.
+# GC3Pie skips missing tasks, and then writes an index without them.
 def test_session_whose_url_alone_was_changed_is_not_empty(session, url):
     old, index = [(session / name).read_text() for name in ("store.url", "session_ids.txt")]
     (session / "store.url").write_text(url)

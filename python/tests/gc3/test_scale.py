@@ -1,4 +1,4 @@
-"""Large collections, many writers, and a cluster that goes away."""
+"""Large collections, many writers, and a cluster outage."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TASKS = 1_000
 WRITERS = scale(32, 8)
 
 
-# A collection of 1,001 objects: saved in a second, loaded in half of one.
+# A collection of 1,001 objects is saved in a second and loaded in half a second.
 def test_large_collection(store, url):
     store.save(Job("opens the session"))
     saves, loads = [], []
@@ -45,7 +45,7 @@ def test_large_collection(store, url):
 
 
 def write(url, count, results):
-    """What a writer does: saves tasks, and saves each again."""
+    """One writer: saves tasks, then saves each again."""
     store = make_store(url)
     try:
         tasks = [Echo(str(nth)) for nth in range(count)]
@@ -83,7 +83,7 @@ def test_many_writers(store, url):
     report(f"{WRITERS} processes save {2 * WRITERS * count} times", f"{took:.1f} s, 0 failures")
 
 
-# P6: GC3Pie's session swallows errors of loads, and would forget what it could not load.
+# P6: GC3Pie's session swallows load errors, and would forget the tasks that it could not load.
 def test_session_loads_all_of_it_although_the_cluster_was_away(faulty_cluster, namespace, tmp_path):
     session = Session(str(tmp_path / "s"), store_or_url=url_of(faulty_cluster, namespace))
     for nth in range(scale(100, 20)):
@@ -125,7 +125,7 @@ def test_saving_a_task_costs_the_same_in_any_collection(store, monkeypatch):
             saves.append(time.monotonic() - began)
         assert list(map(id, pickled)) == list(map(id, whole.tasks))
         report(f"GC3Pie task that refers to its collection of {size}, save", summary(saves))
-        # Also GC3Pie's own code must not look at the other tasks.
+        # GC3Pie's own code must not touch the other tasks either.
         profile = cProfile.Profile()
         profile.runcall(Family, [whole.tasks[0]], store)
         calls[size] = pstats.Stats(profile).total_calls

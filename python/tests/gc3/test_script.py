@@ -1,4 +1,4 @@
-"""A real session-based script, on the backend of this machine, and GC3Pie's tools after it."""
+"""A real session-based script on the local backend, followed by GC3Pie's tools."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class Home:
         )
 
     def run(self, *arguments: str) -> str:
-        """What the launcher prints; it must succeed."""
+        """Runs the launcher, which must succeed; returns its output."""
         process = self.start(*arguments)
         try:
             printed, _ = process.communicate(timeout=bound(30))
@@ -80,7 +80,7 @@ class Home:
         return printed
 
     def fail(self, *arguments: str, launch: list[str] = LAUNCH) -> str:
-        """What a program prints to its stderr, a pipe; it must fail."""
+        """Runs a program, which must fail; returns its stderr, which is a pipe."""
         done = subprocess.run(
             [*launch, *arguments],
             cwd=self.directory,
@@ -94,7 +94,7 @@ class Home:
         return done.stderr
 
     def tool(self, name: str, *arguments: str) -> str:
-        """What one of GC3Pie's tools prints about the session."""
+        """Runs one of GC3Pie's tools on the session; returns its output."""
         # So that it finds the classes of tasks.
         self.environment["PYTHONPATH"] = f"{PACKAGE}:{self.directory}"
         return self.run(name, "--config-files", "gc3pie.conf", "-s", "S", *arguments)
@@ -119,16 +119,16 @@ def test_script_runs_to_its_end_and_tools_see_it(home, url):
     assert (home.directory / "S/session_ids.txt").read_text().split() == ids
     assert len(ids) == STEPS
     assert home.tool("gselect", "--state", "TERMINATED").split()[-STEPS:] == ids
-    # Not by an id: GC3Pie would then write an index that has no other task.
+    # Do not pass an id: GC3Pie would then write an index without the other tasks.
     assert home.tool("ginfo").count("returncode: 0") == STEPS
-    # The script again: there is nothing left to do, and nothing is done twice.
+    # Run the script again: nothing is left to do, and nothing is done twice.
     assert f"TERMINATED  {STEPS}/{STEPS}" in home.run(*home.script(url))
     assert make_store(url).list() == ids
     home.tool("gclean", *ids)
     assert make_store(url).list() == []
 
 
-# P6: what was submitted before a crash is known after it.
+# P6: jobs submitted before a crash are still known after it.
 @pytest.mark.usefixtures("local_backend")
 def test_script_that_was_killed_goes_on(tmp_path, url):
     home = Home(tmp_path, cores=1)
@@ -148,7 +148,7 @@ def test_script_that_was_killed_goes_on(tmp_path, url):
 AWAY = "holdfast://127.0.0.1:1/jobs?timeout_s=0.3"
 
 
-# GC3Pie alone says `RuntimeError: No active exception to reraise`, and nothing in a pipe.
+# Plain GC3Pie prints `RuntimeError: No active exception to reraise`, and nothing to a pipe.
 @pytest.mark.usefixtures("local_backend")
 def test_programs_that_cannot_use_the_store_say_why(home, url, monkeypatch):
     # The tools do not find the script's module.
@@ -170,7 +170,7 @@ def test_programs_that_cannot_use_the_store_say_why(home, url, monkeypatch):
         )
 
 
-# It needs no launcher, and does not look at what run() returns.
+# The script needs no launcher, and ignores the result of run().
 @pytest.mark.usefixtures("local_backend")
 def test_script_of_its_own_fails_with_a_status(home):
     text = (home.directory / "script.py").read_text()

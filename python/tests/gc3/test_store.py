@@ -1,4 +1,4 @@
-"""Where ours differs from GC3Pie's own stores, on purpose."""
+"""Where our store deliberately differs from GC3Pie's own."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_ids_are_texts_of_constant_width(store):
     for id_ in ids:
         name, _, number = id_.rpartition(".")
         assert (name, len(number)) == ("Job", 16)
-        # Found where only their text is known: in an index, or on a command line.
+        # An id can be looked up by its text alone, as from an index or a command line.
         assert {id_: 1}[f"Job.{number}"] == 1
     assert store.save(Echo("x")).startswith("Echo.")
     assert store.list(class_name="Job") == ids
@@ -64,7 +64,7 @@ def test_replace_by_an_object_of_another_class(store, url):
 
 # P2: filtered on the cluster.
 def test_tasks_are_found_by_their_state_and_by_extra_fields(url):
-    # As SqlStore takes them: SQLAlchemy's columns.
+    # SQLAlchemy columns, as SqlStore accepts them.
     column = sqlalchemy.Column("name", sqlalchemy.String(64))
     sqlalchemy.Table("store", sqlalchemy.MetaData(), column)
     store = make_store(url, extra_fields={column: lambda task: task.jobname})
@@ -78,7 +78,7 @@ def test_tasks_are_found_by_their_state_and_by_extra_fields(url):
     assert len(store.list()) == 4
 
 
-# P3: GC3Pie's own stores recurse, and end at a hundred levels or two.
+# P3: GC3Pie's own stores recurse, and fail at one or two hundred levels.
 def test_deep_collections(store, url):
     depth = 400
     id_ = store.save(nested(depth))
@@ -155,7 +155,7 @@ def test_session_that_cannot_make_a_task_keeps_its_index(tmp_path, url, monkeypa
         with pytest.raises(UnloadableObject, match="Job"):
             Session(str(tmp_path / "s"))
     assert (tmp_path / "s/session_ids.txt").read_text().split() == [kept, lost]
-    # What is not there any more is skipped, as ever.
+    # A task that no longer exists is skipped, as usual.
     session.store.remove(lost)
     assert list(Session(str(tmp_path / "s")).tasks) == [kept]
 
@@ -170,7 +170,7 @@ def test_session_tells_ids_from_texts(tmp_path, url):
     assert again.store.list() == []
 
 
-# Pickles are programs: what is not signed, or not allowed, is not run.
+# Pickles are programs, so one that is not signed or not allowed is not run.
 def test_signed_and_allowed(url, tmp_path, monkeypatch):
     key = tmp_path / "key"
     key.write_bytes(b"0123456789abcdef\n")
@@ -180,7 +180,7 @@ def test_signed_and_allowed(url, tmp_path, monkeypatch):
     monkeypatch.setenv("HOLDFAST_PICKLE_ALLOW", "gc3libs.*, tests.gc3.tasks.*")
     session = Session(str(tmp_path / "s"), store_or_url=url)
     id_ = session.add(collection(3))
-    # White space around it, as editors leave it, is not part of a key.
+    # Surrounding white space, which editors leave, is not part of a key.
     key.write_bytes(b"0123456789abcdef")
     assert len(make_store(url).load(id_).tasks) == 3
     with pytest.raises(UntrustedObject, match="not signed"):
@@ -188,7 +188,7 @@ def test_signed_and_allowed(url, tmp_path, monkeypatch):
     monkeypatch.setenv("HOLDFAST_PICKLE_ALLOW", "gc3libs.*")
     with pytest.raises(UntrustedObject, match=r"tests\.gc3\.tasks"):
         make_store(url).load(id_)
-    # A session with another key says so, and forgets nothing.
+    # A session with a different key reports that, and forgets nothing.
     monkeypatch.delenv("HOLDFAST_PICKLE_ALLOW")
     key.write_bytes(b"another key, as long")
     with pytest.raises(UntrustedObject, match="wrong"):
@@ -251,13 +251,13 @@ def test_ids_over_a_fork(store):
     assert len(store.list()) == 201
 
 
-# P4: as GC3Pie's daemons do it: two forks, and all files closed.
+# P4: daemonize as GC3Pie does, with two forks and all files closed.
 def test_daemon_goes_on_with_the_store_of_its_parent(store, tmp_path):
     mine = store.save(Job("parent"))
     store.pre_fork()
     child = os.fork()
     if child == 0:
-        # Those of pytest are no files.
+        # pytest's streams are not real files.
         sys.stdin, sys.stdout, sys.stderr = sys.__stdin__, sys.__stdout__, sys.__stderr__
         try:
             with daemon.DaemonContext(working_directory=str(tmp_path)):

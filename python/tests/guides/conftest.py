@@ -1,4 +1,4 @@
-"""What a reader of a guide has: the package, installed, and an empty cluster."""
+"""A reader's setup for a guide: the installed package and an empty cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.wheel.environment import LIBRARIES, Environment
 
 @pytest.fixture(scope="session")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    """The wheel in an environment of its own."""
+    """The wheel, installed in a separate environment."""
     environment = Environment(tmp_path_factory.mktemp("guides") / "environment", build())
     environment.install("--no-compile", PYTHONPATH=LIBRARIES)
     programs = environment.root / "bin"
@@ -28,7 +28,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 @pytest.fixture
 def cluster() -> Iterator[Planned]:
-    """The place of a cluster that the page or the test starts."""
+    """The ports and environment for a cluster that the page or the test starts."""
     with planned_cluster() as cluster:
         yield cluster
 

@@ -1,8 +1,8 @@
-"""The interpreter in which the Python blocks of a guide run, one after the other.
+"""The interpreter that runs the Python blocks of a guide, in order.
 
-Each line of standard input is a block, ``{"where": …, "code": …}`` in JSON; each is answered by
-``{"output": …, "error": …}``: what it printed, and the traceback of what it raised, or null.
-A block runs as it would if a reader typed it at Python's prompt: an empty line ends a function.
+Each line of standard input is a block, as JSON: ``{"where": …, "code": …}``. The response is
+``{"output": …, "error": …}``: the block's output, and the traceback of its exception or null. A
+block runs as if a reader typed it at Python's prompt, so an empty line ends a function.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def statements(where: str, code: str) -> Iterator[types.CodeType]:
     lines = [*code.splitlines(), ""]
     begin = 0
     for end in range(1, len(lines) + 1):
-        # Behind empty lines, so that tracebacks have the line of the block.
+        # Pad with empty lines, so that tracebacks show the block's line numbers.
         typed = "\n" * begin + "\n".join(lines[begin:end])
         statement = compiler(typed, where, "single")
         if statement is not None:
@@ -36,12 +36,12 @@ def statements(where: str, code: str) -> Iterator[types.CodeType]:
 
 
 def main() -> None:
-    # What a block starts may print, but answers are ours alone.
+    # Programs that a block starts may print, so responses use a private descriptor.
     answers = os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     # As at the prompt, files of the working directory can be imported.
     sys.path[0] = ""
-    # A module, so that what the guide's classes make can be pickled and loaded again.
+    # Use a module, so that instances of the guide's classes can be pickled and loaded.
     guide = types.ModuleType("__main__")
     sys.modules["__main__"] = guide
     for line in sys.stdin:
@@ -55,7 +55,7 @@ def main() -> None:
             with contextlib.redirect_stdout(printed):
                 for statement in statements(block["where"], block["code"]):
                     exec(statement, guide.__dict__)
-        except BaseException:  # also a SystemExit is an answer
+        except BaseException:  # SystemExit gets a response too
             error = traceback.format_exc()
         answers.write(json.dumps({"output": printed.getvalue(), "error": error}) + "\n")
         answers.flush()

@@ -1,4 +1,4 @@
-"""The guides that need nothing but the package itself; others run with what they are about."""
+"""The guides that need only the package. The others run with the tests of their subject."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What runs the guides notices when a guide is wrong."""
+"""The guide runner detects a wrong guide."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ENDPOINTS = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]
 
 @pytest.fixture
 def guide(tmp_path: Path) -> Iterator[Guide]:
-    """In place of the server there is Python: no cluster is needed here."""
+    """Uses Python in place of the server, because no cluster is needed here."""
     with Guide(tmp_path, ENDPOINTS, {}, sys.executable) as guide:
         yield guide
 

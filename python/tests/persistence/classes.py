@@ -1,4 +1,4 @@
-"""Classes of objects that the tests store: they are found by their module when they come back."""
+"""Classes of the objects that the tests store. Loading finds them through this module."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Slotted(Persistable):
 
 
 class Bare:
-    """Only what it lists: no weak references, no ``changed``, no ``_id``."""
+    """Has only the listed attributes: no weak references, ``changed`` or ``_id``."""
 
     __slots__ = ("persistent_id", "x")
 
@@ -34,7 +34,7 @@ class Bare:
 
 
 class Nameless:
-    """Takes no attributes."""
+    """Accepts no attributes."""
 
     __slots__ = ()
 
@@ -48,7 +48,7 @@ class Numbers(list):  # type: ignore[type-arg]
 
 
 class Pair(Persistable):
-    """Made from what it refers to."""
+    """Is constructed from the objects that it refers to."""
 
     def __init__(self, left: Any, right: Any) -> None:
         super().__init__()
@@ -60,7 +60,7 @@ class Pair(Persistable):
 
 
 class Stateful(Persistable):
-    """Its own way of state; tells what its child was when it got it."""
+    """Has custom pickle state, and records what its child was when the state was set."""
 
     def __init__(self, child: Job) -> None:
         super().__init__()
@@ -75,7 +75,7 @@ class Stateful(Persistable):
 
 
 class Watchful(Persistable):
-    """Knows whether the cyclic collector ran while it was made."""
+    """Records whether the cyclic collector was enabled while it was unpickled."""
 
     def __setstate__(self, state: Any) -> None:
         self.__dict__ = state
@@ -89,7 +89,7 @@ class Unpicklable(Persistable):
 
 
 class Locked(Persistable):
-    """Nobody sees it half changed."""
+    """Uses a lock, so that it is never seen half changed."""
 
     def __init__(self) -> None:
         super().__init__()

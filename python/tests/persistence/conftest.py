@@ -1,6 +1,7 @@
-"""Stores to test: ``open_store(place, **options)`` opens the store of a place.
+"""Stores to test: ``open_store(place, **options)`` opens the store at a place.
 
-The same place twice is the same objects, as two processes would see them; another place is empty.
+Two stores at the same place have the same objects, as two processes would see them. A new place is
+empty.
 """
 
 from __future__ import annotations

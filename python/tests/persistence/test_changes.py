@@ -1,4 +1,4 @@
-"""No change of an object is lost, whether or not the object says that it has changed."""
+"""No change to an object is lost, whether or not the object is flagged as changed."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_change_of_a_plain_object_is_saved_with_the_whole(open_store, change):
     assert len(found) == 1 if change == "children" else found == new[change]
 
 
-# Else a program that has loaded a collection would take back what others have saved meanwhile.
+# Otherwise a program that loaded a collection would revert what others have saved since.
 def test_part_that_was_loaded_and_not_changed_is_not_saved_again(open_store):
     id_ = open_store().save(Job("root", Job("part")))
     store, other = open_store(), open_store()
@@ -50,13 +50,13 @@ def test_part_that_was_loaded_and_not_changed_is_not_saved_again(open_store):
     root.command = "changed"
     store.save(root)
     assert open_store().load(id_).children[0].command == "theirs"
-    # Unless it is asked for.
+    # Unless it is explicitly flagged as changed.
     root.children[0].changed = True
     store.save(root)
     assert open_store().load(id_).children[0].command == "part"
 
 
-# One that was saved and one that was loaded under the same id are two objects.
+# A saved object and one loaded under the same id are two distinct objects.
 def test_part_that_was_not_changed_is_not_saved_over_its_copy(open_store):
     store = open_store()
     part = Job("part")
@@ -68,7 +68,7 @@ def test_part_that_was_not_changed_is_not_saved_over_its_copy(open_store):
     store.save(copy)
     store.save(root)
     assert open_store().load(id_).children[0].command == "changed"
-    # Each of them is saved as soon as it changes itself.
+    # Each is saved as soon as it changes.
     part.command = "changed later"
     store.save(root)
     assert open_store().load(id_).children[0].command == "changed later"
@@ -98,7 +98,7 @@ def test_change_during_a_save_is_saved_by_the_next_one(open_store, monkeypatch):
     assert (found.command, found.children[0].command) == ("changed", "changed")
 
 
-# What was sent may have been stored, and the object was set back meanwhile.
+# The save may have been applied, and the object has been reverted since.
 def test_save_with_an_unknown_outcome_is_made_good_by_the_next_one(open_store, monkeypatch):
     store = open_store()
     root = Job("root", Job("old"))
@@ -169,7 +169,7 @@ def test_id_of_a_copy_is_its_own(open_store):
 
 
 def family():
-    """A project with a collection of two tasks, each of which knows what is above it."""
+    """A project with a collection of two tasks, each of which refers to its parents."""
     tasks = [Job("task", Job("part")), Job("sibling")]
     collection = Job("collection", *tasks)
     project = Job("project")
@@ -180,7 +180,7 @@ def family():
     return project, collection, tasks
 
 
-# Whichever was saved first, and also after a load.
+# This holds whichever was saved first, and also after a load.
 @pytest.mark.parametrize("first", ["project", "task", "loaded"])
 def test_save_stops_at_stored_parents_and_saving_them_finds_the_rest(open_files, first):
     store = open_files()

@@ -1,4 +1,4 @@
-"""Objects on a cluster: what is sent, what is waited for, and what faults leave behind."""
+"""Objects on a cluster: requests, waits, and the state after faults."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from tests.support.scale import bound, expiring, report, scale
 
 @pytest.fixture
 def sent(monkeypatch):
-    """The names of the calls that are made, one by one."""
+    """Records the names of the calls, in order."""
     names = []
 
     def counted(method):
@@ -56,7 +56,7 @@ def sent(monkeypatch):
 
 
 def tree(depth, breadth):
-    """A root and so many levels below it, each with so many objects."""
+    """Returns a root with the given number of levels below it, and of objects per level."""
     level = [Job("leaf") for _ in range(breadth)]
     for _ in range(depth - 1):
         level = [Job("node", *level) for _ in range(breadth)]
@@ -64,12 +64,12 @@ def tree(depth, breadth):
 
 
 def link_of(store):
-    """What this process has of a store."""
+    """Returns this process's link to a store."""
     return store._backend._links.get()
 
 
 def only_these(store):
-    """Lets a store know no other nodes than those of its URI."""
+    """Restricts a store to the nodes in its URI."""
     link_of(store).engine.runtime.pool._add = lambda *_, **__: None
 
 
@@ -83,7 +83,7 @@ def test_small_save_is_one_request_and_a_load_one_a_level(open_cluster, sent):
     sent.clear()
     assert open_cluster().load(id_).command == "root"
     assert sent == ["LoadObjects"] * 5
-    # What is in use is not asked for again.
+    # An object that is in use is not fetched again.
     first = store.load(id_)
     sent.clear()
     assert store.load(id_) is first
@@ -108,7 +108,7 @@ def test_reserved_ids_need_no_request(open_cluster, sent):
     assert sent == ["LeaseIds"] + ["SaveObjects"] * 3
 
 
-# P3 G9: the limits of one request, and what is beyond.
+# P3 G9: at and beyond the limits of one request.
 @pytest.mark.parametrize(
     ("children", "body", "is_small"),
     [(1023, 0, True), (1024, 0, False), (1, (1 << 20) - 1000, True), (1, 1 << 20, False)],
@@ -159,7 +159,7 @@ def test_upload_goes_on_after_its_stream_broke(cluster, namespace, sent):
     assert direct.load(id_).body == body
 
 
-# P3 P6: a silent node does not hold an upload up.
+# P3 P6: a silent node does not stall an upload.
 def test_upload_goes_on_at_another_node(three_nodes, namespace, monkeypatch):
     monkeypatch.setattr(uploading, "_SILENCE_MAX", scale(uploading._SILENCE_MAX, 1.0))
     body = os.urandom(8 << 20)
@@ -197,7 +197,7 @@ def test_upload_that_lapsed_is_begun_anew(open_cluster, namespace, monkeypatch, 
     assert len(open_cluster().load(id_).body) == 2 << 20
 
 
-# G9: what is refused at last is not left lying in the cluster.
+# G9: an upload that is refused at the end leaves nothing in the cluster.
 def test_upload_that_is_refused_is_abandoned(open_cluster, sent):
     foreign = Object("Big", bytes(2 << 20))
     foreign.persistent_id = "9999999999999999"
@@ -206,10 +206,10 @@ def test_upload_that_is_refused_is_abandoned(open_cluster, sent):
     assert sent[-1] == "AbandonUpload"
 
 
-# P6: what counts is the time without progress.
+# P6: only the time without progress counts.
 def test_slow_upload_is_not_given_up(open_cluster, monkeypatch):
     class Clock:
-        """Half of the wait passes whenever somebody looks."""
+        """Advances by half of the wait each time it is read."""
 
         now = 0.0
 
@@ -255,7 +255,7 @@ def test_expired_session_does_not_fail_a_save(open_cluster):
 
 
 def between_levels(monkeypatch, act):
-    """Lets something happen after each request of a load."""
+    """Runs an action after each request of a load."""
     fetch = loading._fetch
 
     def disturbed(link, asked):
@@ -266,7 +266,7 @@ def between_levels(monkeypatch, act):
     monkeypatch.setattr(loading, "_fetch", disturbed)
 
 
-# P3: what is loaded is true at one revision.
+# P3: a load is consistent as of one revision.
 def test_tree_that_changes_while_it_is_loaded(open_cluster, monkeypatch):
     writer = open_cluster()
     child = Job("0")
@@ -295,7 +295,7 @@ def test_tree_that_changes_while_it_is_loaded(open_cluster, monkeypatch):
         open_cluster().load(id_)
 
 
-# P3: a child that is removed together with the reference to it is not missed.
+# P3: a child that is removed together with the reference to it is not reported as missing.
 def test_child_that_goes_while_it_is_loaded(open_cluster, monkeypatch):
     writer = open_cluster()
     root = Job("root", Job("child"))
@@ -347,7 +347,7 @@ def test_cluster_that_is_not_there_is_named_and_never_a_load_error():
         list(threads.map(check, acts))
 
 
-# G5: a save whose answer is lost may have been carried out, and says so.
+# G5: a save whose response is lost may have been applied, and the error says so.
 def test_save_without_an_answer_is_unknown(cluster, namespace):
     with Proxy(cluster.endpoints[0]) as proxy:
         store = ClusterStore(f"holdfast://{proxy.address}/{namespace}")
@@ -359,7 +359,7 @@ def test_save_without_an_answer_is_unknown(cluster, namespace):
         with pytest.raises(StoreUnavailable) as error:
             store.save(job)
         assert error.value.applied is Applied.UNKNOWN
-        # What comes before a save changes nothing that anybody sees.
+        # The steps before a save change nothing visible.
         with pytest.raises(StoreUnavailable) as error:
             store.reserve(3)
         assert error.value.applied is Applied.NO

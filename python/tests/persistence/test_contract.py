@@ -1,4 +1,4 @@
-"""What every store promises, whatever it keeps its objects in."""
+"""The guarantees of every store, whatever its backend."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_object_keeps_its_id(open_store):
     assert store.save(job) == id_
     assert open_store().load(id_).command == "two"
     assert store.list() == [id_]
-    # Also one that was loaded, elsewhere.
+    # So does an object that another store has loaded.
     other = open_store()
     copy = other.load(id_)
     copy.command = "three"
@@ -91,7 +91,7 @@ def test_replace_stores_a_copy(open_store):
     assert found is not old
     assert (found.command, found.persistent_id) == ("second", first)
     assert second.persistent_id == own
-    # An object without an id gets none by this; what it refers to does.
+    # This gives no id to the object itself, but the objects it refers to get ids.
     child = Job("child")
     nameless = Job("nameless", child)
     store.replace(first, nameless)
@@ -99,7 +99,7 @@ def test_replace_stores_a_copy(open_store):
     assert nameless.changed
     found = open_store().load(first)
     assert found.children[0].persistent_id == child.persistent_id
-    # Also where there is nothing any more.
+    # It also works if the object has been removed.
     store.remove(first)
     store.replace(first, second)
     assert open_store().load(first).command == "second"
@@ -159,7 +159,7 @@ def test_children_in_sets_and_as_keys(open_store):
     first, second = Job("first"), Job("second")
     root = Job("root", {first, second}, {first: 1, second: 2})
     id_ = store.save(root)
-    # Their ids were given to them while they were in there.
+    # They received their ids while they were in the set.
     assert first in root.children[0]
     copy = open_store().load(first.persistent_id)
     assert copy.persistent_id == first.persistent_id
@@ -191,7 +191,7 @@ def test_children_that_have_not_changed_are_not_saved_again(open_store):
     child = Job("one")
     root = Job("root", child)
     id_ = store.save(root)
-    # Somebody else changes the child.
+    # Another store changes the child.
     other = open_store()
     theirs = other.load(child.persistent_id)
     theirs.command = "theirs"
@@ -204,7 +204,7 @@ def test_children_that_have_not_changed_are_not_saved_again(open_store):
     assert open_store().load(id_).children[0].command == "mine"
 
 
-# P3: what another store saved under such an id says nothing about this one.
+# P3: an id assigned by another store means nothing in this store.
 def test_children_that_this_store_does_not_know_are_saved(open_store):
     child = Job("child")
     open_store("other").save(child)
@@ -227,7 +227,7 @@ def test_circles(open_store):
     assert found.children[1] is found
     assert other.children[0] is found
     assert other.children[1] is other
-    # Also one that was closed only later, through a child that is not saved again.
+    # Also a cycle that is closed later, through a child that is not saved again.
     first = Job("first")
     second = Job("second", first)
     store.save(second)
@@ -243,7 +243,7 @@ def test_deep_tree_needs_no_deep_stack(open_store):
     chain = Job("0")
     for nth in range(1, depth):
         chain = Job(str(nth), chain)
-    # Also a circle of that length.
+    # Also a cycle of that length.
     last = chain
     while last.children:
         last = last.children[0]
@@ -279,11 +279,11 @@ def test_objects_of_all_kinds(open_store, protocol):
     assert (numbers[0], numbers[1].command, numbers[2] is numbers) == (1, "in a list", True)
     assert (pair.left.command, pair.right[0].command) == ("left", "right")
     assert (bare.x, bare.persistent_id) == ({"x": 1}, ids[3])
-    # What its child was when it got its state.
+    # The child as it was when the state was set.
     assert stateful.seen == ("child", stateful.child.persistent_id)
 
 
-# Else the collector walks all that is being made, again and again.
+# Otherwise the collector repeatedly walks all the objects being created.
 def test_cyclic_collector_rests_while_objects_are_made(open_store):
     id_ = open_store().save(classes.Watchful())
     assert gc.isenabled()
@@ -395,7 +395,7 @@ def test_tree_is_seen_whole(open_store):
             for job in (root, *children):
                 job.command, job.changed = str(nth), True
             writer.save(root)
-            # Each save meets a load, and no load is overtaken so often that it gives up.
+            # Each save overlaps a load, and no load is overtaken so often that it gives up.
             ended = len(loads)
             wait_until(lambda ended=ended: len(loads) > ended, "a load ends")
     finally:
@@ -417,7 +417,7 @@ def test_what_is_loaded_is_the_same_until_it_is_forgotten(open_store):
     assert store.load(child.persistent_id).command == "child"
 
 
-# Upstream's stores give the object that was saved last, once an older one was loaded.
+# Upstream's stores return the most recently saved object, once an older one was loaded.
 def test_save_takes_the_place_of_what_was_loaded(open_store):
     store = open_store()
     job = Job("one")

@@ -35,7 +35,7 @@ def target(cluster, namespace):
     return f"holdfast://{cluster.text}/{namespace}"
 
 
-# Each object that was loaded had an id that the cluster never gave out.
+# Each loaded object had an id that the cluster never assigned.
 def test_directory_is_copied_into_a_cluster(reports, target, tmp_path):
     path, old = reports
     ids = copy_all(path, target, tmp_path / "ids")
@@ -50,9 +50,9 @@ def test_directory_is_copied_into_a_cluster(reports, target, tmp_path):
     # It can be saved like any other.
     left.command = "changed"
     store.save(left)
-    # Nothing was taken from where it came from.
+    # The source store is unchanged.
     assert make_store(path).load(old[0]).command == "left"
-    # Once more: nothing is copied twice, and nothing is set back.
+    # A second run copies nothing twice, and reverts nothing.
     assert copy_all(path, target, tmp_path / "ids") == ids
     assert len(make_store(target).list()) == len(ids)
     assert make_store(target).load(ids[old[0]]).command == "changed"
@@ -88,7 +88,7 @@ def test_empty_copies_are_not_made_silently(reports, target, tmp_path):
         copy_all(path, target, tmp_path / "text")
 
 
-# Ids of one store are those of other objects in another one.
+# The same ids refer to different objects in different stores.
 def test_copy_that_broke_off_is_begun_anew_elsewhere(reports, target, tmp_path, monkeypatch):
     path, _ = reports
     with monkeypatch.context() as patched:

@@ -1,4 +1,4 @@
-"""Objects in files: the bytes, saves that ended midway, damage, ids, many processes."""
+"""Objects in files: the format, interrupted saves, damage, ids, and many processes."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_child_that_was_forked_in_the_middle_of_a_save_holds_up_nobody(directory
         child = os.fork()
         if child == 0:
             os.close(write)
-            os.read(read, 1)  # until this test ends, or its process
+            os.read(read, 1)  # until this test or its process ends
             os._exit(0)
         os.close(read)
     try:
@@ -62,7 +62,7 @@ def test_child_that_was_forked_in_the_middle_of_a_save_holds_up_nobody(directory
         os.waitpid(child, 0)
 
 
-# The bytes, as docs/formats.md has them: the Rust client writes and reads the same.
+# The format of docs/formats.md, which the Rust client also reads and writes.
 def test_file_is_as_documented(tmp_path):
     store = FilesystemStore(tmp_path)
     child = store.save(Object("Child"))
@@ -80,7 +80,7 @@ def test_file_is_as_documented(tmp_path):
     frame += zlib.crc32(body).to_bytes(4, "big")
     frame += zlib.crc32(frame + head).to_bytes(4, "big")
     assert (tmp_path / id_).read_bytes() == frame + head + body
-    # References stand in front of the body.
+    # References come before the body.
     parent = store.save(Object("Parent", b"x", children=[store.load(child)]))
     assert (tmp_path / parent).read_bytes().endswith(int(child).to_bytes(8, "big") + b"x")
     upcoming = f"holdfast-ids 1\nnext {int(child) + 64}\n"
@@ -101,7 +101,7 @@ def test_all_or_none_of_several_objects_are_in(directory):
     assert os.listdir(directory.path / "aside") == []
 
 
-# P3: a process that ends at any step of a commit.
+# P3: a process that dies at any step of a commit.
 def test_whoever_comes_next_finishes_what_is_in(directory):
     put(directory, "old", 3)
     for moved in range(4):
@@ -152,13 +152,13 @@ def test_blocks_of_ids_follow_each_other_and_the_clock(directory):
         assert next_id.lease(locked, 1, 0) == range(LOWEST + 64, LOWEST + 65)
         later = LOWEST + 10 * 2_000_000
         assert next_id.lease(locked, 5, 10) == range(later, later + 5)
-        # A clock that is put back gives nothing out twice.
+        # No id is assigned twice if the clock is set back.
         assert next_id.lease(locked, 5, 3) == range(later + 5, later + 10)
         with pytest.raises(DamagedObject, match="would exceed"):
             next_id.lease(locked, 1, 2**40)
 
 
-# P1: an older copy of the directory was put in its place.
+# P1: the directory was replaced with an older copy.
 def test_restored_directory_gives_no_id_out_again(tmp_path):
     store = FilesystemStore(tmp_path / "now")
     first = store.save(Job("first"))
@@ -187,7 +187,7 @@ def test_damage_of_the_next_id_is_told_and_its_loss_made_good(directory):
         assert next_id.lease(locked, 1, 0).start == LOWEST + 100
 
 
-# P4 P1: what a process has in hand is never used by one that it forks.
+# P4 P1: a forked child never uses the ids that its parent has reserved.
 def test_ids_over_a_fork(tmp_path):
     store = FilesystemStore(tmp_path / "store")
     store.save(Job("parent"))
@@ -235,7 +235,7 @@ def test_readers_wait_for_who_changes_something(directory):
 
 
 def forked(path, work):
-    """Forks a process that writes what came of its work to a file."""
+    """Forks a process that writes its result to a file."""
     pid = os.fork()
     if pid == 0:
         try:

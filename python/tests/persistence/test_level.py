@@ -1,4 +1,4 @@
-"""What nodes send of a level of a tree: the same cases as the Rust client's."""
+"""Node responses for one level of a tree: the same cases as the Rust client's."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def assembled(*pieces):
 
 def test_bodies_come_in_pieces():
     pieces = [record(1, 3), body(b"ab"), body(b"c"), LoadPiece(missing_id=HIGHEST)]
-    # One without anything is of a later release.
+    # An empty piece comes from a later release.
     pieces += [record(2, 0), LoadPiece(), record(3, 1), body(b"d")]
     assert assembled(*pieces) == [(1, b"abc"), (2, b""), (3, b"d")]
 

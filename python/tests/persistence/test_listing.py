@@ -1,6 +1,6 @@
-"""A listing of stored objects whose node goes away.
+"""Listing stored objects when the node fails.
 
-It is begun anew, goes on at its revision, or says how far it came; it is never of two revisions.
+The listing restarts, resumes at its revision, or reports how far it got. It never mixes revisions.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from tests.support.proxy import Proxy
 from tests.support.scale import HANG, bound, expiring
 
 COUNT = 2000
-"""With their metadata about 14 MB: far more than is on its way at once, so that a node that is
-killed takes the rest of a listing with it."""
+"""About 14 MB with metadata. That is far more than can be in flight, so killing a node loses the
+rest of a listing."""
 
 
 @pytest.fixture(scope="module")
 def _shared_faulty_cluster():
-    """The leader that a test kills is still the node that has its listing."""
+    """Elections are late, so the leader that a test kills is still serving the listing."""
     with run_cluster(elections=LATE_ELECTIONS) as shared:
         yield shared
 
 
 @pytest.fixture
 def listed_after(monkeypatch):
-    """Behind which id each listing began that was asked for."""
+    """Records the id after which each requested listing began."""
     begun = []
     stream = Engine.stream
 
@@ -48,7 +48,7 @@ def fill(cluster, namespace):
     """A store with many objects, and their ids in order."""
     store = ClusterStore(f"holdfast://{cluster.text}/{namespace}")
     metadata = {f"field-{nth}": "x" * 1000 for nth in range(7)}
-    # In small saves: what an upload brings is put in its place at revisions behind its commit.
+    # Use small saves, because an upload's objects are settled at revisions after its commit.
     for _ in range(0, COUNT, 100):
         children = [Object("C", metadata=metadata) for _ in range(99)]
         store.save(Object("R", metadata=metadata, children=children))
@@ -73,7 +73,7 @@ def test_listing_outlives_its_node_before_the_first_record(faulty_cluster, names
         faulty_cluster.up()
 
 
-# P2 P6: the same revision is the same objects on every node.
+# P2 P6: a revision has the same objects on every node.
 def test_listing_goes_on_while_nothing_is_written(faulty_cluster, namespace, listed_after):
     store, ids = fill(faulty_cluster, namespace)
     listed_after.clear()
@@ -88,7 +88,7 @@ def test_listing_goes_on_while_nothing_is_written(faulty_cluster, namespace, lis
     assert all(str(after) in ids for after in others)
 
 
-# P2 P6: what was handed out cannot be taken back, and the rest is not there any more as it was.
+# P2 P6: results already returned cannot be taken back, and the rest has changed since.
 def test_listing_says_how_far_it_came_if_the_store_has_changed(faulty_cluster, namespace):
     store, ids = fill(faulty_cluster, namespace)
     listing = store.ids()
@@ -105,7 +105,7 @@ def test_listing_says_how_far_it_came_if_the_store_has_changed(faulty_cluster, n
     assert len(list(store.ids())) == COUNT + 1
 
 
-# P6: the time that is told is the time that it was waited.
+# P6: the reported time is the time actually waited.
 def test_listing_that_goes_on_nowhere_was_waited_for(cluster, namespace):
     fill(cluster, namespace)
     with Proxy(cluster.endpoints[0]) as proxy:

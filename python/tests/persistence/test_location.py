@@ -1,4 +1,4 @@
-"""Where a cluster is, as URIs say it: the same cases as the Rust client's."""
+"""Parsing cluster URIs: the same cases as the Rust client's."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_uri_says_where_the_cluster_is():
     for plain in ("holdfast://a:1", "holdfast://a:1/"):
         made = location(plain)
         assert (made.namespace, made.wait) == ("default", WAIT)
-    # Writes get all of the time that they are given.
+    # Writes get the full time-out.
     assert location("holdfast://a:1/n?timeout_s=3600").session_idle == 7200
 
 

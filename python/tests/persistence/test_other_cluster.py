@@ -1,4 +1,4 @@
-"""A store stays with the cluster that its ids are of (P1)."""
+"""A store stays with the cluster that assigned its ids (P1)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def test_store_refuses_a_cluster_that_has_replaced_its_own(place):
     saved = [Object("Job", bytes(size)) for size in SIZES]
     ids = [store.save(one) for one in saved]
     place.replace()
-    # Ids begin alike in all clusters: this one may well be another object's.
+    # Ids start at the same value in all clusters, so this one may belong to another object.
     other = ClusterStore(uri)
     with pytest.raises(LoadError):
         other.load("9999999999999999")

@@ -39,7 +39,7 @@ def test_messages_hold_no_more_than_they_may():
     bodies, names = plan(records(*[0] * (OBJECTS_MAX + 1)))
     assert [len(batch.places) for batch in bodies] == [OBJECTS_MAX, 1]
     assert names == []
-    # A byte is that of the class.
+    # The class takes one byte.
     full = [CHUNK_BYTES - 1, BYTES_MAX - CHUNK_BYTES - 1]
     assert [batch.places for batch in plan(records(*full))[0]] == [(0, 1)]
     full[1] += 1

@@ -43,7 +43,7 @@ def test_key_is_pickled_only_for_the_processes_of_the_program(open_store):
         store.save(Job("knows its store", store))
 
 
-# As a signal handler does it.
+# As a signal handler would.
 def test_call_inside_a_call_that_has_locked_the_directory_raises(open_files):
     store = open_files()
     id_ = store.save(Job("saved"))

@@ -89,7 +89,7 @@ def test_registered_constructor_makes_the_stores_of_its_scheme():
         register("test", "no constructor")
 
 
-# As with GC3Pie's class of this name, and in the module that GC3Pie documents.
+# Used like GC3Pie's class of this name, from the module that GC3Pie documents.
 def test_class_of_a_user_hands_its_url_on():
     from holdfast.persistence.store import Store, make_store, register
 

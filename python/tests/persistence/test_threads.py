@@ -14,7 +14,7 @@ THREADS = 4
 
 
 def in_threads(work):
-    """Runs the same function in some threads, which begin together; gives what they return."""
+    """Runs a function in several threads that start together; returns their results."""
     results = []
     start = threading.Barrier(THREADS)
 
@@ -94,7 +94,7 @@ def test_save_that_looked_earlier_does_not_overwrite_a_later_one(open_store, mon
 
 
 def between(store, monkeypatch, act):
-    """Does something once, after the store has fetched an object and before it makes it."""
+    """Runs an action once, after the store fetches an object and before it constructs it."""
     fetch = store._backend.fetch
     acts = iter([act])
 
@@ -137,7 +137,7 @@ def test_load_gives_the_copy_that_was_put_there_meanwhile(open_store, monkeypatc
     assert store.load(id_).command == "new"
 
 
-# An object that pickles itself under its own lock, and is saved by those who hold it.
+# An object that pickles itself under its own lock, and is saved by threads that hold the lock.
 def test_objects_may_have_locks_of_their_own(open_store):
     store = open_store()
     job = Locked()
@@ -153,7 +153,7 @@ def test_objects_may_have_locks_of_their_own(open_store):
     assert open_store().load(id_).count == THREADS * scale(100, 10)
 
 
-# As a signal handler does it.
+# As a signal handler would.
 def test_save_within_a_save(open_store, monkeypatch):
     store = open_store()
     job = Job("x")

@@ -1,4 +1,4 @@
-"""What keeps bytes of others from running here: signatures and lists of names."""
+"""Signatures and allow-lists, which keep untrusted pickles from running."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Attack:
 
 
 def smuggle(path, id_, body):
-    """Writes a pickle in place of an object, as somebody would who can write to the store."""
+    """Replaces an object with a pickle, as an attacker with write access to the store could."""
     directory = Directory(path)
     records = [(int(id_), Record("Job", {CODEC: "pickle"}, body))]
     with directory.staged(records) as staged, directory.writing() as locked:
@@ -67,7 +67,7 @@ def test_what_is_not_allowed_does_not_run(tmp_path, attack):
     assert ran == ["attack"]
 
 
-# Else it would be found out when it is needed.
+# Otherwise the error would surface only when the object is needed.
 def test_what_is_not_allowed_is_not_saved(open_store):
     store = open_store(allow=["tests.persistence.*"])
     found = {"set": {1}, "deep": [Job("child")], "when": datetime.date(2026, 1, 1)}
@@ -141,7 +141,7 @@ def test_signed_objects_are_read_without_the_key(tmp_path):
         ("builtins", "eval", False),
         ("builtins", "getattr", False),
         ("os", "system", False),
-        # What a module of ours has imported is not its own.
+        # Allowing a module does not allow the names that it imports.
         ("tests.persistence.test_trust", "os.system", False),
         ("tests.persistence.test_trust", "run", False),
         ("tests.persistence.test_trust", "Attack", True),

@@ -1,4 +1,4 @@
-"""Stores of the test's namespace, and what runs beside a test."""
+"""Stores in the test's namespace, and background threads for tests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Stores = Callable[..., Store]
 
 @pytest.fixture
 def stores(cluster: Cluster, namespace: str) -> Iterator[Stores]:
-    """Makes stores of the test's namespace, each with a client and so a session of its own."""
+    """Creates stores in the test's namespace, each with its own client and session."""
     made: list[Store] = []
 
     def make(**options: Any) -> Store:
@@ -36,7 +36,7 @@ def store(stores: Stores) -> Store:
 
 
 def begin(function: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:
-    """Runs something on a thread that holds up nobody, also if it never ends."""
+    """Runs a function on a thread that blocks nothing, even if it never ends."""
     future: Future[T] = Future()
 
     def run() -> None:

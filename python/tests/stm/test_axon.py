@@ -1,14 +1,14 @@
-"""Axon.STM as oracle: the same sequences of calls do the same, whatever they are (T1, T2).
+"""Axon.STM as an oracle: any sequence of calls has the same effect on both stores (T1, T2).
 
-Where ours differs, and rightly:
+Our store deliberately differs in these ways:
 
-- A variable that was only read is not there: it costs no write, and no dump shows it.
-- ``set`` under a key that nobody has used finds version 0; Axon's store fails with KeyError.
-- A version from the future is refused; Axon's store takes it for the present one.
-- What is committed together is encoded before anything is written; Axon's store copies one value
-  after the other, and leaves some written when another cannot be copied.
-- Keys are listed in their simplest form and in their order: 1.0 as 1, and None before numbers. A
-  copy has the key that it was asked for by; Axon's store the one that was used first.
+- A variable that was only read does not exist: it costs no write, and no dump shows it.
+- ``set`` on an unused key finds version 0; Axon's store raises KeyError.
+- A version from the future is refused; Axon's store treats it as the current one.
+- All values of a commit are encoded before any is written; Axon's store copies them one by one, and
+  leaves some written if another cannot be copied.
+- Keys are listed in their simplest form and in key order: 1.0 as 1, and None before numbers. A copy
+  has the key that it was requested with; in Axon's store, it has the key that was used first.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ Outcome = Union[str, tuple[str, Any]]
 
 
 class Pair:
-    """Both stores, and copies of both that a caller works on."""
+    """Both stores, and the copies from each that a caller works on."""
 
     def __init__(self, ours: Store) -> None:
         self.ours = ours
@@ -62,7 +62,7 @@ class Pair:
         self.seen[what] += 1
 
     def same(self, what: str, ours: Callable[[], Any], theirs: Callable[[], Any]) -> Any:
-        """Does the same in both, and returns what they returned if neither raised."""
+        """Runs the same action on both, and returns the results if neither raised."""
         expected, actual = outcome(theirs), outcome(ours)
         assert kind(actual) == kind(expected), what
         if isinstance(expected, Exception):
@@ -72,7 +72,7 @@ class Pair:
         return actual, expected
 
     def check(self) -> None:
-        """All copies are alike."""
+        """Asserts that all copies match."""
         for ours, theirs in self.values:
             assert repr(ours) == repr(theirs)
             assert ours.key == theirs.key
@@ -88,7 +88,7 @@ def outcome(call: Callable[[], Any]) -> Any:
 
 
 def kind(outcome: Any) -> type:
-    """What Axon's programs see of it: the classes of its exceptions, and None."""
+    """Returns an outcome's type, as an Axon program would see it."""
     for expected in (
         oracle.ConcurrentUpdate,
         oracle.BusyRetry,
@@ -134,7 +134,7 @@ def any_copy(pair: Pair, rng: random.Random) -> tuple[Value, Any]:
     for ours, theirs in pair.collections:
         assert list(ours) == list(theirs)
         values += zip(ours.values(), theirs.values())
-    # Mostly one of the last, so that not too many are out of date.
+    # Usually pick a recent copy, so that not too many are out of date.
     return rng.choice(values[-4:] if rng.random() < 0.5 else values)
 
 
@@ -187,7 +187,7 @@ def change_members(pair: Pair, rng: random.Random) -> None:
 
 
 def set_values(pair: Pair, rng: random.Random) -> None:
-    """Of a plain dict, with members of their own keys."""
+    """Sets values from a plain dict whose members match their keys."""
     keys = rng.sample([key for key in KEYS if key not in (True, 1.0)], k=3)
     ours = {key: pair.ours.usevar(key) for key in keys}
     theirs = {key: pair.theirs.usevar(key) for key in keys}
@@ -222,7 +222,7 @@ def turn_back_version(pair: Pair, rng: random.Random) -> None:
 
 
 def take_present_version(pair: Pair, rng: random.Random) -> None:
-    """What programs do that want to overwrite whatever is there."""
+    """Takes the current version, as programs do to overwrite unconditionally."""
     ours, theirs = any_copy(pair, rng)
     ours.version = pair.ours.usevar(ours.key).version
     theirs.version = pair.theirs.usevar(theirs.key).version
@@ -317,7 +317,7 @@ def test_nothing_is_written_if_a_value_cannot_be(store: Store) -> None:
         assert each.usevar("a").version == expected
 
 
-# Their programs catch their exceptions; ours tell what happened besides.
+# Axon programs can catch Axon's exceptions. Ours also describe what happened.
 def test_exceptions_are_those_of_axon_too() -> None:
     assert issubclass(BusyRetry, oracle.BusyRetry)
     assert issubclass(ConcurrentUpdate, oracle.ConcurrentUpdate)
@@ -327,7 +327,7 @@ def test_exceptions_are_those_of_axon_too() -> None:
         assert str(pickle.loads(pickle.dumps(error))) == str(error)
 
 
-# Axon reads a file of this name wherever a program is started, and fails at what it cannot read.
+# Axon reads a file of this name in the working directory, and fails if it is unreadable.
 def test_axon_that_cannot_be_imported_is_no_axon(tmp_path: pathlib.Path) -> None:
     (tmp_path / "debug.conf").write_text("not a line of Axon's\n")
     program = (

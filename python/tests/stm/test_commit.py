@@ -1,4 +1,4 @@
-"""Commits: their limits, what they tell, and what a message names."""
+"""Commits: their limits, their results, and the keys that messages name."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_too_many_keys_are_refused_before_anything_is_sent() -> None:
     plan = Plan()
     for number in range(TRANSACTION_KEYS_MAX):
         plan.expect_version(number, 1).delete(number)
-    plan.check()  # one that is compared and written counts once
+    plan.check()  # a compared and written key counts once
     plan.delete(TRANSACTION_KEYS_MAX)
     with pytest.raises(BadRequest, match="a transaction has 4,097 keys; the limit is 4,096"):
         plan.check()
@@ -62,7 +62,7 @@ def test_conflict_names_some_and_counts_the_others() -> None:
     )
 
 
-# A variable that was absent may be so again.
+# A variable that was absent may be absent again.
 def test_only_what_was_there_and_is_written_tells_of_a_commit() -> None:
     plan = Plan()
     for number, mod_revision in [(0, 7), (1, 0), (2, 8)]:

@@ -1,4 +1,4 @@
-"""Copies of variables on a cluster: what they follow, and what they are refused for."""
+"""Copies of variables on a cluster: when they are updated, and when they are refused."""
 
 from __future__ import annotations
 
@@ -67,13 +67,13 @@ def test_conflict_says_what_is_there(stores: Stores) -> None:
     assert (found.key, found.version, found.value) == ("x", 1, "theirs")
     assert found.mod_revision == theirs.mod_revision
     assert caught.value.total == 1
-    # The copy stays as it was, and out of date.
+    # The copy is unchanged, and still out of date.
     assert (copy.version, copy.value) == (0, "mine")
     with pytest.raises(ConcurrentUpdate):
         copy.commit()
 
 
-# T2: on modification revisions, which never come back.
+# T2: versions are modification revisions, which are never reused.
 def test_variable_that_was_deleted_and_created_again_is_another_one(store: Store) -> None:
     put(store, "x", 1)
     stale, copy = store.usevar("x"), store.usevar("x")
@@ -109,7 +109,7 @@ def test_version_from_the_future_is_refused(store: Store) -> None:
     assert store.keys() == []
 
 
-# T2: as programs do that want to overwrite whatever is there.
+# T2: programs do this to overwrite unconditionally.
 def test_version_that_is_set_is_what_is_compared(store: Store) -> None:
     copy = store.usevar("x")
     put(store, "x", 1)
@@ -162,7 +162,7 @@ def test_only_what_has_changed_is_written_if_asked(stores: Stores) -> None:
         ("absent", 0),
     ]
     assert store.keys() == ["a", "b", "common"]
-    # What is only read is still compared.
+    # A variable that is only read is still compared.
     stale = store.using("common", "c")
     stale["c"].set(3)
     put(store, "common", 2)
@@ -170,10 +170,10 @@ def test_only_what_has_changed_is_written_if_asked(stores: Stores) -> None:
         stale.commit()
 
 
-# T2: and a change that was made in place is one.
+# T2: an in-place modification counts as a change.
 def test_value_that_is_worked_on_has_changed(stores: Stores) -> None:
     store = stores(writes=Writes.CHANGED)
-    # As another language may spell it.
+    # As another language might encode it.
     store.prepare(Plan().put("x", Content(Codec.JSON, b"[ 1, 2 ]"))).commit()
     copy = store.usevar("x")
     assert copy.value == [1, 2]
@@ -220,7 +220,7 @@ def test_value_that_is_not_read_here_can_be_replaced(stores: Stores) -> None:
     assert stores().usevar("x").value == 5
 
 
-# T1: whatever the bytes of a key are.
+# T1: any bytes are a valid key.
 def test_key_that_is_no_encoding_is_a_key(store: Store) -> None:
     key = RawKey(b"\xff made elsewhere")
     put(store, key, 1)
@@ -265,7 +265,7 @@ def test_store_without_arguments_takes_its_target_from_the_environment(
     bare.client.close()
 
 
-# The same bytes as the programs in other languages have.
+# The same bytes that programs in other languages use.
 def test_other_programs_read_and_write_the_same_variables(cluster: Cluster, store: Store) -> None:
     def run(*arguments: str) -> str:
         return cluster.run("stm", *arguments, "--namespace", store.client.namespace)

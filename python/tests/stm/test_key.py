@@ -1,4 +1,4 @@
-"""Keys: the vectors that all languages share, and what they cannot say (T6)."""
+"""Keys: the test vectors that all languages share, and cases they cannot express (T6)."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_what_is_no_key_is_refused() -> None:
             keys.encode(not_a_number)
 
 
-# T6: the same type error whether a dict would take it or not.
+# T6: the same type error whether or not a dict would accept the key.
 @pytest.mark.parametrize(
     "other", [[], {}, frozenset(), 1j, object(), bytearray(b"x"), ("a", ["b"])]
 )
@@ -86,7 +86,7 @@ class Point(NamedTuple):
     y: int
 
 
-# What a dict takes for the same key has the same bytes.
+# Keys that a dict treats as equal have the same bytes.
 def test_subclasses_are_what_they_are_equal_to() -> None:
     assert keys.encode(Colour.RED) == keys.encode(1)
     assert keys.encode(Point(1, 2)) == keys.encode((1, 2))
@@ -151,7 +151,7 @@ def test_there_is_one_encoding_of_a_key() -> None:
     known = [bytes.fromhex(entry["hex"]) for entry in vectors("ordered")]
     decoded = 0
     for round_ in range(ROUNDS):
-        # One byte of a key is another one, or gone, or new.
+        # Change, remove or insert one byte of a key.
         changed = bytearray(known[round_ % len(known)])
         at = rng.randrange(len(changed))
         change = rng.randrange(3)

@@ -1,4 +1,4 @@
-"""Versions of one cluster are compared in no other one (T2, T3)."""
+"""Versions from one cluster are never compared in another (T2, T3)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.scale import HANG, expiring
 pytestmark = pytest.mark.usefixtures("slow_nodes")
 
 
-# As Axon's programs have it: a copy that is out of date for good is read anew.
+# As Axon programs expect, a copy that is permanently out of date is read again.
 def test_copy_of_the_old_cluster_is_out_of_date(place: Place) -> None:
     with place.client() as client:
         store = Store(client)
@@ -44,7 +44,7 @@ def test_copy_of_the_old_cluster_is_out_of_date(place: Place) -> None:
         assert Store(place.old).usevar("there").value == 1
 
 
-# Not even beside a new one, or under another key.
+# Not even together with a new copy, or under another key.
 def test_old_copy_is_compared_nowhere_else(place: Place) -> None:
     with place.client() as client:
         store = Store(client)
@@ -66,7 +66,7 @@ def test_transaction_runs_again_in_the_new_cluster(place: Place) -> None:
             runs.append(transaction.get("first", 0))
             if len(runs) == 1:
                 place.replace()
-            # Never beside what was read in the other cluster.
+            # Never combined with a read from the other cluster.
             runs.append(transaction.get("second", 0))
             transaction.put("first", runs[-2] + runs[-1] + 1)
             return runs[-2]
@@ -93,7 +93,7 @@ def test_transaction_that_waits_for_a_change_looks_at_the_new_cluster(place: Pla
         assert waiting.result(HANG) == "there"
 
 
-# What became of it in the old cluster nobody will ever tell; in the new one it was not applied.
+# Its outcome in the old cluster will never be known. In the new cluster, it was not applied.
 def test_uncertain_commit_is_settled_by_the_new_cluster(place: Place) -> None:
     with place.client() as client, place.client() as other:
         copy = Store(client).usevar("key")

@@ -1,4 +1,4 @@
-"""Versions and revisions are ``int``, and no subclass of it, in all that users get."""
+"""The versions and revisions that users receive are plain ``int``, not subclasses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions of one store that touch the same variables go one after the other."""
+"""Transactions of one store that touch the same variables run one at a time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ READS, WRITES = Touch.READS, Touch.WRITES
 
 @pytest.fixture(autouse=True)
 def _long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Turns come in order, however late."""
+    """Makes turns come in order, however long they take."""
     monkeypatch.setattr(queue, "WAIT_SECONDS_MAX", HANG)
 
 
@@ -119,7 +119,7 @@ def test_interrupted_wait_leaves_the_queue(monkeypatch: pytest.MonkeyPatch) -> N
     assert not places._places
 
 
-# B2: Ctrl-C may come before it is given back.
+# B2: Ctrl-C may arrive before the turn is released.
 def test_turn_that_nobody_has_holds_nobody_up() -> None:
     places = Queue()
     places.take({b"1": WRITES})

@@ -1,4 +1,4 @@
-"""One run of a transaction: what is committed of it, at each level of isolation (T4)."""
+"""One run of a transaction: what it commits at each isolation level (T4)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def variable(name: str, mod_revision: int) -> Variable:
 
 
 def begun(isolation: Isolation, *reads: Variable) -> Run:
-    """A run that has read these; it asks nobody for more."""
+    """Returns a run that has read these variables, and fetches no others."""
     run = Run(Reader(Client(), allow_pickle=False), isolation, float("inf"))
     run.reads = {encode(read.key): read for read in reads}
     return run

@@ -1,4 +1,4 @@
-"""Transactions on a cluster: what a function sees, and that what it did is applied once (T4)."""
+"""Transactions on a cluster: what a function sees, and that its writes are applied once (T4)."""
 
 from __future__ import annotations
 
@@ -108,13 +108,13 @@ def test_no_update_of_several_threads_is_lost(
     assert sorted(returned) == list(range(1, THREADS * INCREMENTS + 1))
     count = store.usevar("count")
     assert (count.version, count.value) == (THREADS * INCREMENTS,) * 2
-    # They stand in line, so that few run in vain.
+    # Transactions queue, so few runs are wasted.
     assert runs < 2 * THREADS * INCREMENTS
 
 
 @pytest.mark.parametrize("isolation", Isolation)
 def test_write_skew_is_only_there_where_it_may_be(store: Store, isolation: Isolation) -> None:
-    """Two doctors go home if the other one stays: one of them has to."""
+    """Each of two doctors goes home if the other stays. One of them must stay."""
     put(store, a="on call", b="on call")
     both_read = threading.Barrier(2)
 
@@ -140,7 +140,7 @@ def test_write_skew_is_only_there_where_it_may_be(store: Store, isolation: Isola
 
 @pytest.mark.parametrize("isolation", Isolation)
 def test_only_snapshots_never_see_what_never_was(stores: Stores, isolation: Isolation) -> None:
-    """Somebody else writes both variables between the reads of them."""
+    """Another writer changes both variables between the two reads."""
     store, other = stores(), stores()
     put(other, x=1, y=1)
     seen: list[tuple[int, int]] = []
@@ -157,7 +157,7 @@ def test_only_snapshots_never_see_what_never_was(stores: Stores, isolation: Isol
     assert ((1, 2) in seen) == (isolation not in SNAPSHOTS)
 
 
-# What was read stays true while others write other variables.
+# Reads stay valid while others write different variables.
 def test_run_goes_on_if_what_it_read_still_holds(stores: Stores) -> None:
     store, other = stores(), stores()
     put(other, x=1, y=1)
@@ -174,7 +174,7 @@ def test_run_goes_on_if_what_it_read_still_holds(stores: Stores) -> None:
     assert runs == 1
 
 
-# What it writes and has not read is compared with what it is when the function has returned.
+# A variable that is written but not read is compared with its state when the function returns.
 def test_what_is_only_written_is_compared_once_it_is_read(store: Store) -> None:
     put(store, x=1)
     run = Run(store._reader, Isolation.SERIALIZABLE_SNAPSHOT, until(HANG))
@@ -268,7 +268,7 @@ def test_change_that_came_before_the_wait_is_not_missed(stores: Stores) -> None:
     assert runs == 2
 
 
-# It was read at a later revision than the rest, and is told of from the earliest on.
+# It was read at a later revision than the rest, and the watch starts at the earliest revision.
 def test_change_that_was_read_is_none_to_wake_for(stores: Stores) -> None:
     store, other = stores(), stores()
     put(other, x=1)
@@ -299,8 +299,8 @@ def test_retry_of_what_has_read_nothing_is_refused(store: Store) -> None:
         store.transact(lambda transaction: transaction.retry())
 
 
-# The last run may get no answer in what is left of the time, and then nobody knows; but it was
-# overtaken as well.
+# The last run may get no response in the remaining time, so its outcome is unknown. But it was
+# overtaken too.
 def test_transaction_that_others_always_overtake_ends_in_time(stores: Stores) -> None:
     store, other = stores(), stores()
     overtaken = 0
@@ -344,7 +344,7 @@ def test_delete_says_whether_it_was_there(store: Store) -> None:
     assert store.read().revision == revision, "nothing to write"
 
 
-# T5: all of it at one revision, whatever is committed meanwhile.
+# T5: the whole snapshot is at one revision, whatever is committed meanwhile.
 def test_snapshots_are_of_one_revision(stores: Stores) -> None:
     store, other = stores(), stores()
     over = threading.Event()
@@ -368,7 +368,7 @@ def test_snapshots_are_of_one_revision(stores: Stores) -> None:
     assert writing.result(HANG) >= len(seen)
 
 
-# The inner function reads through the transaction that it is inside of, which cannot go on.
+# The inner function reads through the enclosing transaction, which cannot continue.
 def test_interrupt_ends_the_transaction_that_it_is_of(stores: Stores) -> None:
     store, other = stores(), stores()
     put(other, x=1)
@@ -392,7 +392,7 @@ def test_interrupt_ends_the_transaction_that_it_is_of(stores: Stores) -> None:
     assert runs == {"outer": 2, "inner": 2, "reached": 1}
 
 
-# For speed alone: a transaction inside another one on the same variables still ends.
+# The queue is only an optimisation: a nested transaction on the same variables still finishes.
 def test_transaction_inside_a_transaction_goes_on(store: Store) -> None:
     runs = 0
 

@@ -1,4 +1,4 @@
-"""Transactions while things fail: nothing is lost, and nothing is applied twice (T2, T3, T4)."""
+"""Transactions under faults: nothing is lost, and nothing is applied twice (T2, T3, T4)."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ LOSSES = scale(200, 10)
 PHILOSOPHERS = 5
 KILLS = scale(20, 1)
 PROGRESS = scale(40, 10)
-"""What has to be done between two kills."""
+"""The progress required between two kills."""
 
 
 def kill_leaders(cluster: Cluster, progress: Callable[[], int]) -> None:
-    """Kills one leader after the other, each once work goes on after the last."""
+    """Kills successive leaders, waiting each time until work has resumed."""
 
     def has_come_to(enough: int) -> bool:
         return progress() >= enough
@@ -72,7 +72,7 @@ def faulty_stores(faulty_cluster: Cluster, namespace: str) -> Iterator[Stores]:
 
     yield make
     for store in made:
-        with contextlib.suppress(Unavailable):  # of nodes that the test has stopped
+        with contextlib.suppress(Unavailable):  # from nodes that the test has stopped
             store.client.close()
 
 
@@ -112,7 +112,7 @@ def test_no_update_of_eight_processes_is_lost(
     )
 
 
-# T4: nobody starves, nobody waits for ever, and no fork is in two hands.
+# T4: no philosopher starves or waits forever, and no fork has two holders.
 def test_philosophers_all_eat(faulty_cluster: Cluster, faulty_stores: Stores) -> None:
     over = threading.Event()
     eaten = [0] * PHILOSOPHERS
@@ -158,7 +158,7 @@ def test_philosophers_all_eat(faulty_cluster: Cluster, faulty_stores: Stores) ->
     report("stm in Python: philosophers under leader kills", f"meals {eaten}, {KILLS} kills")
 
 
-# B2 G4: connections and sessions are not shared, and locks that threads hold do not stay held.
+# B2 G4: the child shares no connections or sessions, and inherits no held locks.
 def test_store_that_is_open_goes_on_after_a_fork(
     cluster: Cluster, store: Store, namespace: str
 ) -> None:
@@ -173,11 +173,11 @@ def test_store_that_is_open_goes_on_after_a_fork(
 
 
 class Losses:
-    """Has proxies lose requests and answers, again and again, and breaks their connections."""
+    """Makes proxies repeatedly drop requests and responses, and break their connections."""
 
     def __init__(self, proxies: list[Proxy], seed: int) -> None:
         self.times = 0
-        """How often it has broken them."""
+        """How often it has broken the connections."""
         self._proxies = proxies
         self._rng = random.Random(seed)
         self._over = threading.Event()
@@ -193,7 +193,7 @@ class Losses:
 
     def _lose(self) -> None:
         while not self._over.wait(self._rng.uniform(0, 0.02)):
-            # All of them every other time, as else one will do.
+            # Pick all proxies half of the time, since otherwise the client can use another one.
             for proxy in self._rng.choice([self._proxies, self._rng.choices(self._proxies)]):
                 proxy.up = self._rng.choice([Flow.PASS, Flow.DROP])
                 proxy.down = Flow.DROP
@@ -214,13 +214,13 @@ def test_commits_through_a_lossy_network_settle_exactly_once(
             return Store(clients.enter_context(client))
 
         direct = store(hidden_cluster.direct_client(namespace=namespace))
-        # So short that many outcomes are unknown when it is over.
+        # A deadline so short that many outcomes are unknown when it expires.
         hasty = store(hidden_cluster.client(namespace=namespace, deadline=0.1))
         commits = uncertain = counted = 0
         copy = direct.usevar("copied")
         copy.store = hasty
         with Losses(hidden_cluster.proxies, seed=3) as losses:
-            # On a slow machine it takes more losses until both outcomes were met often enough.
+            # A slow machine needs more losses before both outcomes have occurred often enough.
             while losses.times < LOSSES or counted <= LOSSES or not uncertain:
                 commits += 1
                 copy.set(commits)
@@ -238,14 +238,14 @@ def test_commits_through_a_lossy_network_settle_exactly_once(
     )
 
 
-# T3: and what the copy was made to hold meanwhile is committed on top.
+# T3: a value that was set on the copy meanwhile is committed on top.
 def test_uncertain_commit_is_settled_by_committing_again(
     pausable_cluster: Cluster, namespace: str
 ) -> None:
     def stores() -> Store:
         return Store(pausable_cluster.client(namespace=namespace))
 
-    # Each has a session; who has no more can do nothing that would be uncertain.
+    # Each has a session already. Without one, a client cannot send an uncertain commit.
     copy, same, other = (stores().usevar(key) for key in "xyz")
     store = stores()
     for each in (copy, same, other):
@@ -259,7 +259,7 @@ def test_uncertain_commit_is_settled_by_committing_again(
                 committing.result(HANG)
     assert [each.version for each in (copy, same, other)] == [1, 1, 1]
     copy.set("on top")
-    # It knows nothing of the commit, which is not settled by it.
+    # The clone does not know about the commit, so it does not settle it.
     clone = other.clone()
     pausable_cluster.resume()
     begin(commit_certainly, copy).result(HANG)
@@ -271,7 +271,7 @@ def test_uncertain_commit_is_settled_by_committing_again(
     assert store.usevar("z").version == 2
 
 
-# T3 G4: a client that has not sent it cannot settle it, and says so.
+# T3 G4: only the client that sent a commit can settle it. Another client reports that it cannot.
 def test_uncertain_commit_is_not_settled_by_a_forks_child(
     pausable_cluster: Cluster, namespace: str
 ) -> None:
@@ -305,8 +305,8 @@ def settle_in_child(endpoints: list[str], namespace: str, followers: list[int]) 
     assert copy.version == 2
 
 
-# T3: definitely not applied, within the budget; also if an answer is on its way for longer than the
-# moment by which a node gives it early.
+# T3: the commit is reported as definitely not applied within the budget, even if the response is in
+# flight for longer than the margin by which a node answers early.
 def test_commit_without_a_leader_is_busy_within_its_budget(namespace: str) -> None:
     budget = 0.25
     with (
@@ -318,7 +318,7 @@ def test_commit_without_a_leader_is_busy_within_its_budget(namespace: str) -> No
         leader = hidden_cluster.leader()
         left = (leader + 1) % 3
         hidden_cluster.proxies[left].delay = 0.01
-        # The leader last, or the one that is left could be elected.
+        # Take the leader down last, or the remaining node could be elected.
         for node in ((leader + 2) % 3, leader):
             hidden_cluster.proxies[node].refuse()
             hidden_cluster.kill(node)
@@ -338,10 +338,10 @@ def test_commit_without_a_leader_is_busy_within_its_budget(namespace: str) -> No
         assert copy.version == 2
 
 
-# As a commit, within the budget and not the client's deadline.
+# Like a commit, it ends within the budget, not the client's deadline.
 @pytest.mark.default_limits
 def test_reading_a_copy_is_busy_if_no_node_can_be_reached() -> None:
-    # Bound, so that nobody else listens there.
+    # Bind the port, so that nothing else listens on it.
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{silent.getsockname()[1]}"
@@ -360,7 +360,7 @@ def test_reading_a_copy_waits_for_an_election(
 ) -> None:
     store = faulty_stores()
     commit_certainly(store.usevar("x"))
-    # The budget is for reaching a node, and the one that is left has been reached.
+    # The budget is for reaching a node, and the remaining node has been reached.
     gone = faulty_cluster.leader()
     left = [node for node in faulty_cluster.nodes if node != gone]
     with Client(faulty_cluster.endpoints[left[0]], namespace=store.client.namespace) as client:
@@ -399,7 +399,7 @@ def test_uncertain_commit_without_its_session_says_to_read_again(
         with pytest.raises(CommitUncertain, match="read the variables again") as lost:
             copy.commit()
         assert lost.value.commit is None
-        # Or a program that commits again whenever the outcome is uncertain would do so for ever.
+        # Otherwise a program that retries every uncertain commit would retry forever.
         with pytest.raises(OutcomeUnknown, match="read the variables again") as settled:
             copy.commit()
         assert not isinstance(settled.value, CommitUncertain)

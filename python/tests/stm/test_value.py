@@ -1,4 +1,4 @@
-"""Values: in which form they are written, and that they come back as what they were."""
+"""Values: how they are encoded, and that they round-trip."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ JSON = [
 PICKLE = [
     (1, 2),
     {1: "a"},
-    {"a"},  # one, as the order of two may change
+    {"a"},  # one element, because the order of two may vary
     [()],
     1j,
     math.inf,
@@ -84,7 +84,7 @@ def test_what_json_says_exactly_is_json(value: Any, text: str) -> None:
     assert repr(decoded) == repr(value)
 
 
-# The reader counts digits: no Python can be set to convert fewer than 640.
+# The reader counts digits: Python's conversion limit cannot be set below 640.
 def test_largest_int_of_json_has_less_than_640_digits() -> None:
     assert len(str(LARGEST_INT)) <= 640
 
@@ -106,7 +106,7 @@ def test_what_json_does_not_say_exactly_is_pickled(value: Any) -> None:
         Content.of(value, allow_pickle=False)
 
 
-# As a copy does, and as JSON would not.
+# Shared references are preserved, as in a copy and unlike in JSON.
 def test_what_is_one_object_stays_one() -> None:
     once, again = Content.of([SHARED, SHARED]).decode(allow_pickle=True)
     assert once is again
@@ -117,7 +117,7 @@ def test_what_is_one_object_stays_one() -> None:
 
 
 class Trap:
-    """Sets off when its pickle is loaded."""
+    """Triggers when its pickle is loaded."""
 
     is_sprung = False
 

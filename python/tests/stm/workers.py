@@ -1,4 +1,4 @@
-"""What other processes do in tests of transactions; they are started afresh, not forked."""
+"""Code for the other processes in transaction tests. They are spawned, not forked."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ spawn = multiprocessing.get_context("spawn")
 
 ACCOUNTS = 10
 PACE = 0.04
-"""One transfer of each process every so often, in seconds."""
+"""The time between two transfers of each process, in seconds."""
 LEVELS = [level for level in Isolation if level is not Isolation.READ_COMMITTED]
 
 
@@ -40,7 +40,7 @@ def is_applied(apply: Callable[[], Any]) -> bool:
 
 
 def settle(apply: Callable[[], Any]) -> tuple[bool, int]:
-    """As :func:`is_applied`, and how often that was uncertain."""
+    """Like :func:`is_applied`, but also returns how often the outcome was uncertain."""
     times = 0
     while True:
         try:
@@ -57,7 +57,7 @@ def settle(apply: Callable[[], Any]) -> tuple[bool, int]:
 
 
 def commit_certainly(copy: Value) -> int:
-    """Commits a copy that nobody else writes; returns how often that was uncertain."""
+    """Commits a copy that has no other writer; returns how often the outcome was uncertain."""
     uncertain = 0
     while True:
         try:
@@ -71,14 +71,14 @@ def commit_certainly(copy: Value) -> int:
 
 
 def increment(transaction: Transaction) -> None:
-    """Counts in a variable."""
+    """Increments a variable."""
     transaction.put("count", transaction.get("count", 0) + 1)
 
 
 def move_money(endpoints: Sequence[str], namespace: str, number: int, over: Event) -> int:
-    """Moves money until told to stop, by transactions and by copies in turn.
+    """Moves money until told to stop, alternating between transactions and copies.
 
-    Returns how many transfers it made; each is counted beside it, too.
+    Returns the number of transfers. Each transfer also increments a stored counter.
     """
     store = Store(Client(endpoints, namespace=namespace, deadline=bound(10.0)))
     rng = random.Random(number)
@@ -116,9 +116,9 @@ def _transfer_by_copies(store: Store, changes: dict[Any, int]) -> None:
 
 
 def count_in_children(endpoints: Sequence[str], namespace: str, children: int, rounds: int) -> int:
-    """Forks while a store is open and threads use it; all count in one variable.
+    """Forks while threads use an open store. All of them increment one variable.
 
-    Returns how often this process and its children have counted.
+    Returns the total number of increments by this process and its children.
     """
     store = Store(Client(endpoints, namespace=namespace, deadline=bound(10.0)))
     store.transact(increment)
@@ -145,9 +145,9 @@ def count_in_children(endpoints: Sequence[str], namespace: str, children: int, r
 
 
 def in_child(run: Callable[[], Any]) -> int:
-    """Runs something in a fork's child; returns its pid.
+    """Runs a function in a forked child; returns its pid.
 
-    Its status is 0, unless that raises or hangs.
+    The child's status is 0 unless the function raises or hangs.
     """
     pid = os.fork()
     if pid == 0:

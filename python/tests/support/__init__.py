@@ -1,1 +1,1 @@
-"""What the tests of all facades share."""
+"""Code shared by the tests of all facades."""

@@ -1,4 +1,4 @@
-"""Where the repository and the program under test are."""
+"""Locates the repository and the program under test."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Real clusters for tests: processes on loopback, on free ports, gone when the test is.
+"""Real clusters for tests: processes on free loopback ports, removed when the test ends.
 
-``cluster`` is one healthy cluster that all tests of a process share, each in a ``namespace`` of its
-own. It has one node, or three in a timed run; ``three_nodes`` always has three. Neither holds an
-election, however loaded the machine is. A test that ends a leader or restarts all nodes uses
-``faulty_cluster``, which has the election timeouts of production: there an election can come at any
+``cluster`` is one healthy cluster that all tests of a process share, each with its own
+``namespace``. It has one node, or three in a timed run; ``three_nodes`` always has three. Neither
+holds an election, however loaded the machine is. A test that stops a leader or restarts all nodes
+uses ``faulty_cluster``, which has production election timeouts, so an election can happen at any
 time. Other tests start a cluster with :func:`run_cluster`.
 """
 
@@ -38,9 +38,9 @@ _MEMORY_FREE_BYTES_MIN = 4 << 30
 
 
 def elections_after(seconds: float) -> dict[str, str]:
-    """The settings of nodes that elect another leader after so long a silence."""
+    """Returns node settings with the given election timeout."""
     return {
-        # Seldom, because heartbeats are most of what an idle node costs.
+        # Infrequent, because heartbeats are most of an idle node's cost.
         "HOLDFAST_HEARTBEAT_MS": f"{seconds * 100:.0f}",
         "HOLDFAST_ELECTION_MIN_MS": f"{seconds * 1000:.0f}",
         "HOLDFAST_ELECTION_MAX_MS": f"{seconds * 1000 + 1000:.0f}",
@@ -50,7 +50,7 @@ def elections_after(seconds: float) -> dict[str, str]:
 NO_ELECTIONS = elections_after(20)
 """Load alone causes no election."""
 LATE_ELECTIONS = elections_after(2 * STALL)
-"""For a test that ends the leader, and has to know which node that is."""
+"""For a test that stops the leader and must know which node that is."""
 QUICK_ELECTIONS: dict[str, str] = {}
 """As in production."""
 
@@ -61,7 +61,7 @@ class Cluster:
     credential: Path | None = None
 
     def __init__(self, directory: Path, ports: list[int], elections: Mapping[str, str]) -> None:
-        """Each node has three ports: for clients, for peers, and one that leads nowhere."""
+        """Each node has three ports: one for clients, one for peers, and a dead one."""
         self.directory = directory
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.direct = [f"127.0.0.1:{port}" for port in ports[::3]]
@@ -72,12 +72,12 @@ class Cluster:
 
     @property
     def endpoints(self) -> list[str]:
-        """Where clients reach the nodes, in their order."""
+        """The client addresses of the nodes, in node order."""
         return self.direct
 
     @property
     def text(self) -> str:
-        """The endpoints as ``HOLDFAST_ENDPOINTS`` has them."""
+        """The endpoints in the format of ``HOLDFAST_ENDPOINTS``."""
         return ",".join(self.endpoints)
 
     def client(self, **options: Any) -> Client:
@@ -85,7 +85,7 @@ class Cluster:
         return Client(self.endpoints, **{"credential": self.credential, **options})
 
     def direct_client(self, **options: Any) -> Client:
-        """A client that goes around any proxies."""
+        """A client that bypasses any proxies."""
         return Client(self.direct, credential=self.credential, **options)
 
     def data_dir(self, node: int) -> Path:
@@ -93,7 +93,7 @@ class Cluster:
         return self.directory / f"n{node + 1}"
 
     def form(self) -> None:
-        """Starts the nodes on empty directories; returns when all have a vote."""
+        """Starts the nodes on empty directories; returns when all are voters."""
         for node in self.nodes:
             self._spawn(node, [*self._first_verb(node), "--node-id", str(node + 1)])
             self._wait_until_ready(node)
@@ -138,7 +138,7 @@ class Cluster:
         self.form()
 
     def leader(self) -> int:
-        """The node that leads; waits until one does."""
+        """Returns the leader, waiting until there is one."""
 
         def found() -> int | None:
             return next((member.node_id for member in self._members() if member.leader), None)
@@ -206,14 +206,14 @@ class Cluster:
 
 
 def freeze(pid: int) -> None:
-    """Sends SIGSTOP, and waits for it: threads run on until one of them takes the signal."""
+    """Sends SIGSTOP and waits for it: threads keep running until one of them gets the signal."""
     os.kill(pid, signal.SIGSTOP)
     status = Path(f"/proc/{pid}/status")
     wait_until(lambda: "(stopped)" in status.read_text(), "it is frozen")
 
 
 def isolated(directory: Path, elections: Mapping[str, str]) -> dict[str, str]:
-    """An environment in which programs cannot meet a cluster of the user's."""
+    """Returns an environment in which programs cannot reach the user's own cluster."""
     inherited = {name: value for name, value in os.environ.items() if name not in _ACCESS}
     return {
         **inherited,
@@ -236,10 +236,10 @@ def run_holdfast(environment: Mapping[str, str], *arguments: str) -> str:
 
 @contextlib.contextmanager
 def data_directory() -> Iterator[Path]:
-    """A directory for the data of nodes, deleted in the end; fails if a node has panicked.
+    """A directory for node data, deleted afterwards. Fails if a node has panicked.
 
-    It is in memory if there is room, because a busy disk holds up every write. No test here is
-    about durability. A timed run uses the disk, as its bounds do.
+    It is in memory if there is enough space, because a busy disk delays every write and no test
+    here is about durability. A timed run uses the disk, because its bounds assume one.
     """
     has_room = _MEMORY.is_dir() and shutil.disk_usage(_MEMORY).free >= _MEMORY_FREE_BYTES_MIN
     parent = _MEMORY if has_room and os.access(_MEMORY, os.W_OK) and not is_timed() else None
@@ -249,7 +249,7 @@ def data_directory() -> Iterator[Path]:
     finally:
         logs = [path.read_text(errors="replace") for path in directory.rglob("*.log")]
         shutil.rmtree(directory, ignore_errors=True)
-    # The other nodes would hide it.
+    # The other nodes would mask a panic.
     panics = [log[max(at - 200, 0) : at + 800] for log in logs if (at := log.find("panicked")) >= 0]
     assert not panics, "a node has panicked:\n" + "\n".join(panics)
 
@@ -258,7 +258,7 @@ def data_directory() -> Iterator[Path]:
 def run_cluster(
     nodes: int = 3, elections: Mapping[str, str] = NO_ELECTIONS, kind: type[Cluster] = Cluster
 ) -> Iterator[Cluster]:
-    """A cluster of one's own, ended and deleted afterwards, also when a test fails."""
+    """Runs a private cluster, and stops and deletes it afterwards, even if the test fails."""
     with reserved(range(3 * nodes)) as ports, data_directory() as directory:
         cluster = kind(directory, ports, elections)
         try:
@@ -271,9 +271,9 @@ def run_cluster(
 def wait_until(
     condition: Callable[[], Any], what: str | Callable[[], str], seconds: float = HANG
 ) -> Any:
-    """Waits until a condition gives something true, and returns that.
+    """Waits until a condition returns a truthy value, and returns that value.
 
-    ``what`` is for the failure; a function is called only then.
+    ``what`` is the failure message. If it is a function, it is called only on failure.
     """
     began = time.monotonic()
     while True:
@@ -282,12 +282,12 @@ def wait_until(
             return found
         waited = time.monotonic() - began
         assert waited < seconds, f"not within {seconds} s: {what() if callable(what) else what}"
-        # A long wait looks less often, and leaves the processor to other tests.
+        # A long wait polls less often, to leave the CPU to other tests.
         time.sleep(0.01 if is_timed() else min(0.005 + waited / 10, 0.1))
 
 
 def wait_until_disconnected(client: Client) -> None:
-    """Waits until a client knows that its connections broke; before that, it would lose a write."""
+    """Waits until a client notices its broken connections. An earlier write would be lost."""
     endpoints = client.engine.runtime.pool.in_order
     wait_until(lambda: all(one.link is None for one in endpoints()), "the connections are gone")
 
@@ -295,7 +295,7 @@ def wait_until_disconnected(client: Client) -> None:
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
     """A healthy cluster that all tests share; they leave it healthy."""
-    # A write takes a fraction of the processor time that it takes on three nodes.
+    # A write on one node takes a fraction of the CPU time that it takes on three.
     with run_cluster(3 if is_timed() else 1) as shared:
         yield shared
 
@@ -309,7 +309,7 @@ def three_nodes() -> Iterator[Cluster]:
 
 @pytest.fixture
 def pausable_cluster(three_nodes: Cluster) -> Iterator[Cluster]:
-    """For a test that pauses followers; they go on when it ends."""
+    """A cluster for a test that pauses followers. They resume when the test ends."""
     yield three_nodes
     three_nodes.up()
 
@@ -322,14 +322,14 @@ def _shared_faulty_cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def faulty_cluster(_shared_faulty_cluster: Cluster) -> Cluster:
-    """A cluster to break, with quick elections; whole when the test begins."""
+    """A cluster to break, with quick elections. It is healthy when the test begins."""
     _shared_faulty_cluster.up()
     return _shared_faulty_cluster
 
 
 @pytest.fixture
 def namespace() -> str:
-    """A namespace of the test's own (G10)."""
+    """A namespace for this test only (G10)."""
     return f"test-{uuid.uuid4().hex}"
 
 

@@ -1,4 +1,4 @@
-"""Children that a test forks."""
+"""Forked child processes for tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.scale import HANG
 
 
 def in_child(check: Callable[[], object]) -> int:
-    """The wait status of a forked child that runs a check: 0 if that raised nothing."""
+    """Runs a check in a forked child; returns its wait status, 0 if nothing was raised."""
     pid = os.fork()
     if pid == 0:
         end_if_it_hangs()
@@ -24,7 +24,7 @@ def in_child(check: Callable[[], object]) -> int:
 
 
 def end_if_it_hangs() -> None:
-    """Has this child killed after ``HANG``, so that it does not hang its test."""
-    # The handler of the test's own limit is inherited.
+    """Kills this child after ``HANG``, so that it cannot hang its test."""
+    # The child inherits the handler for the test's own time limit.
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(int(HANG))

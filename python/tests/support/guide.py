@@ -1,20 +1,20 @@
-"""Guides whose code runs: the fenced blocks of a page, in order, on a real cluster.
+"""Runs the fenced blocks of a guide, in order, on a real cluster.
 
-What becomes of a block:
+Each block is handled as follows:
 
 | block | |
 |---|---|
 | `sh` | runs in the guide's directory, and stops at the first command that fails |
 | any that begins with a comment that is a file's name, such as `# jobs.py` | is written there |
 | `python` | is typed into one interpreter for the whole guide, so that blocks continue each other |
-| `text` | nothing: something that is shown |
+| `text` | is only shown, not run |
 
-A line that ends in `#=> text` says what is printed: those texts are, in their order, lines of the
-block's output; `…` stands for anything. Other lines may be between them.
+A line that ends in `#=> text` gives the expected output. These texts must appear in order as lines
+of the block's output, possibly with other lines between them; `…` matches anything.
 
-In the page the cluster is at 127.0.0.1:7480, 7490 and 7500, in the test where there is room;
-``holdfast up`` forms it there.
-So is a secured node at 7580 and 7581, which the page starts, and whose id is in ``secured.pid``.
+The page puts the cluster at 127.0.0.1:7480, 7490 and 7500. The test substitutes free ports, and
+``holdfast up`` forms the cluster there. The same applies to a secured node at 7580 and 7581, which
+the page starts and whose process id is in ``secured.pid``.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from tests.support.scale import HANG
 PAGE_ENDPOINTS = ("127.0.0.1:7480", "127.0.0.1:7490", "127.0.0.1:7500")
 PAGE_SECURED = ("127.0.0.1:7580", "127.0.0.1:7581")
 BLOCK_SECONDS = 3 * HANG
-"""Ends a block that hangs, and measures nothing. A block may start several programs in turn."""
+"""Only ends a hung block; it is not a measurement. A block may run several programs in turn."""
 
 _FENCE = re.compile(r"^```(\w*)[ ]*$")
 _FILE = re.compile(r"^# ([\w-]+\.\w+)$")
@@ -50,9 +50,9 @@ class Block:
     """One fenced block.
 
     Attributes:
-        where: page and line, to be found by.
-        language: as the fence says.
-        code: what is between the fences.
+        where: its page and line.
+        language: the language of the fence.
+        code: the text between the fences.
     """
 
     where: str
@@ -61,12 +61,12 @@ class Block:
 
     @property
     def file(self) -> str | None:
-        """The file that the block is the text of, if it is one."""
+        """The name of the file that the block contains, if any."""
         named = _FILE.match(self.code.split("\n", 1)[0])
         return named[1] if named else None
 
     def check(self, output: str) -> None:
-        """Fails unless the output has the lines that the block says, in their order."""
+        """Fails unless the output has the block's expected lines, in order."""
         lines = iter(output.splitlines())
         for expected in _EXPECTED.findall(self.code):
             pattern = ".*".join(re.escape(part) for part in expected.strip().split("…"))
@@ -93,15 +93,15 @@ def blocks(page: Path) -> list[Block]:
 
 
 class Guide:
-    """A page that is being worked through.
+    """A page that is being run.
 
     Args:
-        directory: an empty one, where its files go and its programs run.
-        endpoints: those of the cluster.
-        environment: of its programs, beside ``PATH`` and ``PYTHONPATH``.
-        binary: what ``holdfast`` is.
-        python: the interpreter of the reader.
-        libraries: its ``PYTHONPATH``; the package of this checkout by default.
+        directory: an empty directory for its files and programs.
+        endpoints: the cluster's endpoints.
+        environment: variables for its programs, in addition to ``PATH`` and ``PYTHONPATH``.
+        binary: the ``holdfast`` executable.
+        python: the reader's interpreter.
+        libraries: the interpreter's ``PYTHONPATH``; by default, this checkout's package.
     """
 
     def __init__(
@@ -146,7 +146,7 @@ class Guide:
         self._ports.close()
 
     def run(self, block: Block) -> None:
-        """Does with a block what is to be done with it."""
+        """Handles a block according to its kind."""
         block = dataclasses.replace(block, code=self._here(block.code))
         if block.file is not None:
             (self.directory / block.file).write_text(block.code, "utf-8")
@@ -179,7 +179,7 @@ class Guide:
 
 
 class _Session:
-    """The interpreter of a guide: ``tests/guides/session.py`` in a process of its own."""
+    """The interpreter of a guide: ``tests/guides/session.py`` in a separate process."""
 
     def __init__(self, python: str, directory: Path, environment: Mapping[str, str]) -> None:
         self._process = subprocess.Popen(
@@ -191,7 +191,7 @@ class _Session:
         )
 
     def run(self, block: Block) -> str:
-        """What the block prints; fails with the traceback of what it raises."""
+        """Runs a block and returns its output. If it raises, fails with the traceback."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         asked = json.dumps({"where": block.where, "code": block.code})
@@ -209,7 +209,7 @@ class _Session:
         return str(done["output"])
 
     def close(self) -> None:
-        """Ends the interpreter, as a program ends: clients are given up in order."""
+        """Ends the interpreter with a normal exit, so that clients close cleanly."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         try:

@@ -1,7 +1,7 @@
-"""A cluster whose nodes clients can reach only where a test wants them to: through its proxies.
+"""A cluster whose nodes clients can reach only through proxies that the test controls.
 
-``hidden_cluster`` is one that the tests of a file share, mended before each test; it holds no
-elections. The addresses that nodes advertise lead nowhere, so a client cannot go around a proxy.
+The tests of a file share ``hidden_cluster``, which is repaired before each test and holds no
+elections. Nodes advertise dead addresses, so a client cannot bypass a proxy.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.support.proxy import Flow, Proxy
 
 
 class HiddenCluster(Cluster):
-    """A cluster with a proxy before each node."""
+    """A cluster with a proxy in front of each node."""
 
     def __init__(self, directory: Path, ports: list[int], elections: Mapping[str, str]) -> None:
         super().__init__(directory, ports, elections)
@@ -28,7 +28,7 @@ class HiddenCluster(Cluster):
         return [proxy.address for proxy in self.proxies]
 
     def mend(self) -> None:
-        """The proxies pass everything on, and all nodes run."""
+        """Makes the proxies forward everything, and brings all nodes up."""
         for proxy in self.proxies:
             proxy.up = proxy.down = Flow.PASS
             proxy.loss = proxy.delay = 0.0
@@ -54,6 +54,6 @@ def _shared_hidden_cluster() -> Iterator[HiddenCluster]:
 
 @pytest.fixture
 def hidden_cluster(_shared_hidden_cluster: HiddenCluster) -> HiddenCluster:
-    """A cluster behind proxies that pass everything on when the test begins."""
+    """A cluster behind proxies, which forward everything when the test begins."""
     _shared_hidden_cluster.mend()
     return _shared_hidden_cluster

@@ -22,7 +22,7 @@ class Planned(NamedTuple):
 
 @contextlib.contextmanager
 def planned_cluster(elections: Mapping[str, str] = NO_ELECTIONS) -> Iterator[Planned]:
-    """Reserves the place, and stops the cluster afterwards."""
+    """Reserves the ports, and stops the cluster afterwards."""
     with reserved(_OFFSETS) as ports, data_directory() as directory:
         environment = isolated(directory, elections)
         try:

@@ -16,7 +16,7 @@ import pytest
 Report = Union[pytest.TestReport, pytest.CollectReport]
 
 _LINES_MAX = 8
-"""Of one failure; the output of pytest has the rest."""
+"""The maximum number of lines per failure. pytest's output has the rest."""
 _COLUMNS_MAX = 300
 
 
@@ -77,6 +77,6 @@ def _assertion(report: Report) -> list[str]:
 def _append(variable: str, entry: str) -> None:
     path = os.environ.get(variable)
     if path:
-        # One write, so that runs at the same time do not mix their entries.
+        # Use one write, so that concurrent runs do not interleave their entries.
         with open(path, "ab", buffering=0) as file:
             file.write(f"{entry}\n".encode(errors="backslashreplace"))

@@ -1,4 +1,4 @@
-"""Time limits of the package, set so that a loaded machine does not decide a test."""
+"""Sets the package's time limits so that machine load does not decide a test's result."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.scale import NEVER, STALL, bound, is_timed
 def _default_limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """The default deadline of clients and the default budget of stores are time bounds, too.
 
-    So is the wait before an early copy, which adds entries to the log that some tests count.
+    So is the delay before an early attempt, which adds log entries that some tests count.
     """
     if request.node.get_closest_marker("default_limits"):
         return
@@ -31,7 +31,7 @@ def _default_limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPa
 
 @pytest.fixture
 def no_copies(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that is only late causes no further copy in the first quarter of the deadline."""
+    """A node that is merely slow causes no further attempt in the deadline's first quarter."""
     for name in ("_EARLY_MIN", "ATTEMPT_SECONDS"):
         monkeypatch.setattr(hedge, name, NEVER)
 
@@ -44,7 +44,7 @@ def no_probes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def slow_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients wait for a node's connection, and for its answer on which cluster it belongs to."""
+    """Clients wait for a slow node to connect and to report which cluster it belongs to."""
     monkeypatch.setattr(endpoint, "CONNECT_SECONDS", bound(endpoint.CONNECT_SECONDS))
     for name in ("_WAIT_MIN", "_WAIT_MAX"):
         monkeypatch.setattr(cluster_id, name, bound(getattr(cluster_id, name)))
@@ -52,7 +52,7 @@ def slow_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def early_last_copy(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The refusal of a call's last copy has half of the deadline to come back, not 100 ms."""
+    """Gives the refusal of a call's last attempt half the deadline to arrive, not 100 ms."""
     if not is_timed():
         monkeypatch.setattr(attempts, "_CLOSING_SHARE", 0.5)
         monkeypatch.setattr(attempts, "_CLOSING_MAX", STALL)
@@ -72,7 +72,7 @@ def hurried(seconds: float, *clients: Any) -> Iterator[None]:
 
 
 def wait_until_attached(life: Any) -> None:
-    """Waits until a node has answered for a lease with a grace, and so would see its holder go."""
-    # The count of the grace begins before a node is told. Only an answer moves its end.
+    """Waits until a node has attached a lease with a grace, and so would see its holder leave."""
+    # The grace countdown starts before a node is told. Only a response extends it.
     first = wait_until(lambda: life._ends[1], "a node is told of the lease")
     wait_until(lambda: (life._ends[1] or 0.0) > first, "a node watches the lease")

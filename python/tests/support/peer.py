@@ -1,6 +1,6 @@
-"""The other end of one HTTP/2 connection, which says exactly what a test tells it to.
+"""The scripted peer of one HTTP/2 connection.
 
-What it reads goes through h2, so that a test sees events; what it sends can be any frames.
+Incoming data goes through h2, so that a test sees events. The peer can send arbitrary frames.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ class Peer:
         self.encoder = Encoder()
         """For frames that the test makes itself."""
         self.seen: list[Event] = []
-        """All that has come in so far."""
+        """All events received so far."""
         self.h2.initiate_connection()
         self.flush()
 
     def flush(self) -> None:
-        """Sends what h2 has to say."""
+        """Sends h2's pending output."""
         self._sock.sendall(self.h2.data_to_send())
 
     def read(self) -> list[Event]:
@@ -60,7 +60,10 @@ class Peer:
         return events
 
     def await_event(self, kind: type[E], count: int = 1, stream_id: int | None = None) -> E:
-        """Reads until so many events of a kind, and of a stream, have come in all; the last one."""
+        """Reads until this many events of a kind have arrived in total; returns the last.
+
+        With ``stream_id``, only that stream's events count.
+        """
         while True:
             found = [
                 event
@@ -73,11 +76,11 @@ class Peer:
             self.read()
 
     def await_requests(self, count: int) -> None:
-        """Reads until so many requests are complete."""
+        """Reads until this many requests are complete."""
         self.await_event(StreamEnded, count)
 
     def answer(self, stream_id: int, data: bytes = b"") -> None:
-        """Answers a request in order."""
+        """Sends a well-formed response to a request."""
         self.h2.send_headers(stream_id, [(":status", "200")])
         if data:
             self.h2.send_data(stream_id, data)
@@ -85,7 +88,7 @@ class Peer:
         self.flush()
 
     def send(self, *frames: Frame) -> None:
-        """Sends frames, whatever h2 thinks of that."""
+        """Sends frames, bypassing h2's checks."""
         self.send_bytes(b"".join(frame.serialize() for frame in frames))
 
     def send_bytes(self, data: bytes) -> None:
@@ -95,12 +98,12 @@ class Peer:
     def headers(
         self, stream_id: int, fields: Iterable[tuple[str, str | bytes]], *flags: str
     ) -> HeadersFrame:
-        """A frame of headers, to be sent once, in the order in which they are made."""
+        """Returns a headers frame. Send each exactly once, in the order they were created."""
         block = self.encoder.encode(list(fields))
         return HeadersFrame(stream_id, block, flags=["END_HEADERS", *flags])
 
     def response(self, stream_id: int, data: bytes = b"") -> list[Frame]:
-        """The frames of a response in order."""
+        """Returns the frames of a well-formed response."""
         return [
             self.headers(stream_id, [(":status", "200")]),
             DataFrame(stream_id, data),
@@ -114,7 +117,7 @@ class Peer:
                 self.seen += self.h2.receive_data(data)
                 self.flush()
         except (ConnectionError, ssl.SSLEOFError):
-            pass  # It had not read all of what was sent.
+            pass  # The client had not read everything that was sent.
 
     def close(self) -> None:
         """Closes the connection."""
@@ -123,11 +126,11 @@ class Peer:
 
 @dataclass
 class Pair:
-    """A connection of the package, and its other end."""
+    """A client connection and its peer."""
 
     connection: Connection
     socket: socket.socket
-    """That of the connection."""
+    """The connection's socket."""
     peer: Peer
 
     def close(self) -> None:
@@ -138,7 +141,7 @@ class Pair:
 
 
 def connected(*, is_secured: bool = False) -> Pair:
-    """A connection that both ends have agreed on."""
+    """Returns a connection that has completed its handshake."""
     ours, theirs = socket.socketpair()
     ours.setblocking(False)
     tls = Tls(Credential("ci.credential", (), CA, TOKEN)) if is_secured else None

@@ -1,7 +1,7 @@
-"""Addresses at which one cluster is replaced by another one, as clients see it.
+"""Addresses at which, as clients see it, one cluster is replaced by another.
 
-The tests of a file share both clusters, so nothing is stopped and started: proxies lead to the one
-first, and then to the other. ``tests/base/test_purged_cluster.py`` does it with real ports.
+The tests of a file share both clusters, so nothing is restarted: proxies lead first to one cluster,
+then to the other. ``tests/base/test_purged_cluster.py`` does the same with real ports.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Place:
         self.namespace = namespace
         self.proxies = [Proxy(address) for address in old.direct]
         self.old = old.direct_client(namespace=namespace)
-        """A client of the old cluster, which goes around the proxies."""
+        """A client of the old cluster that bypasses the proxies."""
         self.new = new.client(namespace=namespace)
         """A client of the new cluster, likewise."""
         self._new = new
@@ -37,15 +37,15 @@ class Place:
         return [proxy.address for proxy in self.proxies]
 
     def client(self, **options: object) -> Client:
-        """A client of whichever cluster is there."""
+        """A client of whichever cluster is at the addresses."""
         self._clients.append(Client(self.endpoints, namespace=self.namespace, **options))
         return self._clients[-1]
 
     def replace(self, nodes: int = 3) -> None:
-        """The new cluster is there, at the first so many addresses, and the old one nowhere.
+        """Points the given number of addresses at the new cluster, and none at the old one.
 
-        Returns when the clients know that their connections broke. A write on one of those
-        connections would rightly end as unknown.
+        Returns when the clients have noticed that their connections broke. A write on one of those
+        connections would correctly end as unknown.
         """
         pools = [client.engine.runtime.pool for client in self._clients]
         links = [(one, one.link) for pool in pools for one in pool.in_order() if one.link]
@@ -65,9 +65,9 @@ class Place:
 
 
 def give_out(make: Callable[[str], int], id_: int) -> None:
-    """Has an id of the old cluster be something else in the new one, where ``make`` makes things.
+    """Calls ``make`` until the new cluster has assigned an old cluster's id to something else.
 
-    There are others if ids of the new cluster have come further already.
+    The new cluster's ids may already be past that id.
     """
     names = (f"other {nth}" for nth in itertools.count())
     while make(next(names)) < id_:
@@ -76,7 +76,7 @@ def give_out(make: Callable[[str], int], id_: int) -> None:
 
 @pytest.fixture
 def place(hidden_cluster: HiddenCluster, three_nodes: Cluster, namespace: str) -> Iterator[Place]:
-    """Where there is a cluster that is going to be replaced."""
+    """The addresses of a cluster that is going to be replaced."""
     place = Place(hidden_cluster, three_nodes, namespace)
     yield place
     place.close()

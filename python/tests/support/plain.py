@@ -1,4 +1,4 @@
-"""Whether users get plain ints: yaml, marshal, xmlrpc and ``type(x) is int`` refuse subclasses."""
+"""Checks for plain ints: yaml, marshal, xmlrpc and ``type(x) is int`` refuse subclasses."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 
 def ints_in(got: object) -> Iterator[int]:
-    """All ints in something that a user got, whatever it is made of."""
+    """Yields all ints in a result, however it is nested."""
     if isinstance(got, int):
         yield got
     elif dataclasses.is_dataclass(got):
@@ -21,7 +21,7 @@ def ints_in(got: object) -> Iterator[int]:
 
 
 def check_plain(*got: object) -> None:
-    """Each of these has ints, and nothing but plain ones."""
+    """Asserts that each of these contains ints, and only plain ones."""
     for one in got:
         types = {type(found) for found in ints_in(one)} - {bool}
         assert types == {int}, one

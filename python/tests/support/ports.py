@@ -1,4 +1,4 @@
-"""Ports that stay ours, also while a node or a proxy does not listen on them.
+"""Ports that stay reserved even while no node or proxy is listening on them.
 
 A port is reserved among test processes by a lock on a file named after it, as in
 cluster-tests/src/ports.rs. The kernel drops the lock when the process ends.
@@ -21,10 +21,10 @@ no locks, and those that the kernel gives to connections."""
 
 @contextlib.contextmanager
 def reserved(offsets: Iterable[int]) -> Iterator[list[int]]:
-    """Free ports at these distances from the first one; no other test gets them meanwhile."""
+    """Reserves free ports at these offsets from the first, so that no other test gets them."""
     offsets = list(offsets)
     bases = range(FIRST, END - max(offsets))
-    # At random, so that the clients of a cluster that has ended seldom meet the next one.
+    # Random, so that clients of a stopped cluster rarely reach the next one.
     for base in random.SystemRandom().sample(bases, len(bases)):
         ports = [base + offset for offset in offsets]
         with contextlib.ExitStack() as locks:

@@ -1,6 +1,6 @@
-"""A TCP proxy that misbehaves when told to, and counts what it carries.
+"""A TCP proxy that injects faults on demand, and counts its traffic.
 
-It runs on a thread of its own, in the test's process. Both directions are controlled apart.
+It runs on a separate thread in the test's process. Each direction is controlled separately.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ from tests.support.scale import HANG
 
 
 class Flow(enum.Enum):
-    """What happens to bytes of one direction."""
+    """What the proxy does with the bytes in one direction."""
 
     PASS = "pass"
-    """They go on."""
+    """Bytes are forwarded."""
     HOLD = "hold"
-    """They wait, until the flow changes."""
+    """Bytes are held until the flow changes."""
     DROP = "drop"
-    """They are thrown away: their receiver waits forever."""
+    """Bytes are discarded, so their receiver waits forever."""
 
 
 @dataclass(eq=False)
 class _Pair:
     client: socket.socket
     server: socket.socket
-    # What was read and not yet written, by the socket that it is for.
+    # Bytes read but not yet written, by destination socket.
     waiting: dict[socket.socket, bytearray] = field(default_factory=dict)
 
 
 class Proxy:
-    """A proxy before one address; closes all its connections in the end.
+    """A proxy in front of one address. Closes all its connections when it ends.
 
     Args:
-        target: ``host:port``, which need not listen yet.
-        seed: of what is lost.
-        port: to listen on, reserved by the caller; 0: the proxy reserves one.
+        target: ``host:port``, which need not be listening yet.
+        seed: the random seed for losses.
+        port: the port to listen on, reserved by the caller. 0: the proxy reserves one.
     """
 
     def __init__(self, target: str, seed: int = 0, port: int = 0) -> None:
@@ -64,13 +64,13 @@ class Proxy:
         self.down = Flow.PASS
         """From the server to clients. Set it at any time."""
         self.loss = 0.0
-        """How likely a piece is lost, be it a request or a reply: its connection breaks instead."""
+        """The probability of losing a piece of a request or reply, by breaking its connection."""
         self.delay = 0.0
         """How long each piece is held back, in seconds."""
         self.connections = 0
         """How many were accepted so far."""
         self.bytes_up = 0
-        """How much clients have sent so far, carried on or not."""
+        """The number of bytes that clients have sent, whether forwarded or not."""
         self.hold_beyond = math.inf
         """When `bytes_up` is more than this, `up` becomes `Flow.HOLD`."""
         self._random = random.Random(seed)
@@ -95,10 +95,10 @@ class Proxy:
         self._obey(self._drop_all)
 
     def lead_to(self, target: str) -> None:
-        """Breaks all connections; new ones lead to another address, and pass everything on."""
+        """Breaks all connections. New ones lead to another address and forward everything."""
         host, _, port = target.rpartition(":")
 
-        # In one step: a new connection that lost some bytes would wait for them until its deadline.
+        # Change both in one step: a new connection that lost bytes would wait until its deadline.
         def change() -> None:
             self._target = (host, int(port))
             self._drop_all()
@@ -107,16 +107,16 @@ class Proxy:
         self._obey(change)
 
     def refuse(self) -> None:
-        """Breaks all connections and takes no more. Returns when it is done."""
+        """Breaks all connections and refuses new ones. Returns when it is done."""
         self._obey(self._stop_listening)
         self.cut()
 
     def listen(self) -> None:
-        """Takes connections again."""
+        """Accepts connections again."""
         self._obey(self._start_listening)
 
     def close(self) -> None:
-        """Ends it."""
+        """Stops the proxy."""
         if not self._has_ended.is_set():
             self._obey(self._has_ended.set)
             self._thread.join(HANG)

@@ -20,11 +20,11 @@ from typing import TypeVar
 Amount = TypeVar("Amount")
 
 HANG = 60.0
-"""The limit of every wait that should end, in seconds. It ends a hang and measures nothing."""
+"""The limit of every wait that should end, in seconds. It ends hangs and is not a measurement."""
 NEVER = 10 * HANG
 """A ttl or a time-out that no test waits for, in seconds. Code that waits for it fails at HANG."""
 STALL = 2.0
-"""How long a loaded machine may hold up a process, in seconds, where a test waits for a timer."""
+"""How long a loaded machine may stall a process, in seconds, in tests that wait for a timer."""
 variant = ""
 """Added to the names of figures while a test runs in another mode."""
 
@@ -52,20 +52,20 @@ def scale(full: Amount, ci: Amount) -> Amount:
 
 
 def bound(seconds: float) -> float:
-    """An upper bound on time: as given in a timed run, else ``HANG``."""
+    """An upper bound on time: as given in a timed run, otherwise ``HANG``."""
     return seconds if is_timed() else HANG
 
 
 def expiring(seconds: float) -> float:
-    """A time-out that a test waits for, and within which something else has to happen first.
+    """A time-out that a test waits out, and before which something else must happen.
 
-    As given in a timed run, else at least ``STALL``.
+    As given in a timed run, otherwise at least ``STALL``.
     """
     return seconds if is_timed() else max(seconds, STALL)
 
 
 def lasting(seconds: float) -> float:
-    """A ttl or grace whose end a test waits for, of a lease that has to stay alive until then.
+    """A TTL or grace that a test waits out, for a lease that must stay alive until then.
 
     As given in a timed run. Otherwise long enough that a renewal may be ``STALL`` late.
     """
@@ -78,13 +78,13 @@ def report(what: str, figure: object) -> None:
     print(f"figure: {what}: {figure}")
     path = os.environ.get("HOLDFAST_FIGURES")
     if path:
-        # One write, so that tests that run at the same time do not mix their lines.
+        # Use one write, so that concurrent tests do not interleave their lines.
         with open(path, "ab", buffering=0) as figures:
             figures.write(f"{what}\t{figure}\n".encode())
 
 
 def summary(seconds: Iterable[float]) -> str:
-    """Durations in a line: median, worst, best and how many; at least one is needed."""
+    """Summarises one or more durations in a line: median, worst, best and count."""
     ordered = [one * 1000 for one in sorted(seconds)]
     median = ordered[len(ordered) // 2]
     return (

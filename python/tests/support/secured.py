@@ -18,11 +18,11 @@ class SecuredCluster(HiddenCluster):
 
     @property
     def credential(self) -> Path:
-        """The file of the admin."""
+        """The admin's credential file."""
         return self.data_dir(0) / "admin.credential"
 
     def form(self) -> None:
-        """Starts the nodes. Meanwhile their advertised addresses work: join lines contain them."""
+        """Starts the nodes. Their advertised addresses work meanwhile, for the join lines."""
         with contextlib.ExitStack() as stack:
             for address, port in zip(self.direct, self._ports[2::3]):
                 stack.enter_context(Proxy(address, port=port))
@@ -42,7 +42,7 @@ class SecuredCluster(HiddenCluster):
 
 
 class SecuredNode(SecuredCluster):
-    """One that advertises its real address, so that the endpoints in its files work."""
+    """A node that advertises its real address, so that the endpoints in its files work."""
 
     def _advertised(self, node: int) -> str:
         return self.direct[node]

@@ -1,8 +1,8 @@
 """Certificates and a credential for mock servers.
 
-``certificates/`` has a CA, and three servers with their keys, all P-256 and valid until 9999:
-``node`` is right, ``foreign`` is signed by another CA of the same name, and ``misnamed`` is not for
-``holdfast.internal``.
+``certificates/`` has a CA and three server certificates with their keys, all P-256 and valid until
+9999. ``node`` is valid, ``foreign`` is signed by another CA with the same name, and ``misnamed`` is
+not for ``holdfast.internal``.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ TOKEN = "hfc1_" + "0123456789abcdef" * 2
 
 
 def server_context(name: str = "node") -> ssl.SSLContext:
-    """The server's side, set up as a node's."""
+    """The server's TLS context, configured like a node's."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(CERTIFICATES / f"{name}.pem")
     context.set_alpn_protocols(["h2"])

@@ -1,7 +1,7 @@
 """Builds the wheels that the tests install, around the binary under test. Nothing is compiled.
 
-``python -m tests.wheel.build ENVIRONMENT…`` also installs the Linux wheel there. Both steps are
-left out while neither the binary nor the package has changed.
+``python -m tests.wheel.build ENVIRONMENT…`` also installs the Linux wheel in those environments.
+Both steps are skipped if neither the binary nor the package has changed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A virtual environment to install a wheel into, which nothing else reaches."""
+"""An isolated virtual environment to install a wheel into."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import sys
 import sysconfig
 
 LIBRARIES = sysconfig.get_path("purelib")
-"""Where the requirements of the wheel are, without the wheel: those of the tests' environment."""
+"""The tests' own site-packages, which has the wheel's requirements but not the wheel."""
 
 
 class Environment:
-    """An empty virtual environment; what runs in it knows no other Python and no index.
+    """An empty virtual environment whose programs see no other Python and no package index.
 
     Args:
-        root: where it is made.
-        wheels: the one directory that ``pip`` looks for packages in.
+        root: the directory to create it in.
+        wheels: the only directory in which ``pip`` looks for packages.
     """
 
     def __init__(self, root: pathlib.Path, wheels: pathlib.Path) -> None:
@@ -25,11 +25,11 @@ class Environment:
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", root], check=True)
 
     def run(self, program: str, *arguments: str, **variables: str) -> str:
-        """What a program of this environment prints; fails as it fails."""
+        """Runs a program of this environment and returns its output. Fails if it fails."""
         return self._run([str(self.root / "bin" / program), *arguments], variables)
 
     def python(self, program: str, **variables: str) -> str:
-        """What a Python program prints."""
+        """Runs a Python program and returns its output."""
         return self.run("python", "-c", program, **variables)
 
     def install(self, *options: str, **variables: str) -> None:

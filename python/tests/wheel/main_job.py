@@ -2,8 +2,9 @@
 
 usage: python main_job.py ENDPOINTS NAMESPACE [darwin|win32]
 
-With a platform, Linux is disguised as that system: what Python's documentation does not list for it
-is hidden. Only the clock that counts a suspend there jumps, so a lease on another clock lives on.
+With a platform, Linux poses as that system by hiding everything that Python's documentation does
+not list for it. Only the clock that counts suspended time on that system jumps, so a lease that
+uses another clock stays alive.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ NOT_ON_WINDOWS = {
     time: "CLOCK_BOOTTIME CLOCK_MONOTONIC clock_gettime clock_gettime_ns",
 }
 suspended = 0.0
-"""For how many seconds the machine has been suspended."""
+"""How long the machine has been suspended, in seconds."""
 
 
 def disguise(platform: str) -> None:

@@ -14,14 +14,14 @@ from tests.wheel.environment import LIBRARIES, Environment
 
 SAID = {
     "holdfast": (0, "holdfast 0."),
-    # It needs GC3Pie, which brings commands of its own.
+    # It needs GC3Pie, which has its own commands.
     "holdfast-gc3": (2, "error: GC3Pie is not installed"),
 }
-"""By the command's name: how it exits with the argument ``version``, and what it says."""
+"""Each command's exit code and output for the argument ``version``, by name."""
 
 
 def install_from_source(environment: Environment, source: str, directory: pathlib.Path) -> None:
-    """Has pip build and install the package. ``building/cargo.py`` replaces the compiler."""
+    """Builds and installs the package with pip. ``building/cargo.py`` replaces the compiler."""
     options = ["--no-index", "--no-build-isolation", "--no-deps", "--no-compile"]
     stored = "--config-settings=maturin.build-args=--compression-method stored"
     variables = without_compiler(pathlib.Path(binary()), directory)
@@ -29,7 +29,7 @@ def install_from_source(environment: Environment, source: str, directory: pathli
 
 
 def test_pip_builds_an_optimised_server(tmp_path: pathlib.Path) -> None:
-    """``pip install ./python`` asks cargo for the profile of packages, not for that of tests."""
+    """``pip install ./python`` asks cargo for the packaging profile, not the test profile."""
     environment = Environment(tmp_path / "environment", tmp_path)
     install_from_source(environment, str(ROOT / "python"), tmp_path)
     arguments = json.loads((tmp_path / "arguments").read_text())

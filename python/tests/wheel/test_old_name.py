@@ -24,7 +24,7 @@ def under_its_old_name(wheel: pathlib.Path, directory: pathlib.Path) -> pathlib.
 
 
 def use(environment: Environment) -> str:
-    """What is logged when the package is used."""
+    """Uses the package, and returns what it logs."""
     return environment.python(
         "import logging, sys\n"
         "logging.basicConfig(stream=sys.stdout)\n"
@@ -46,7 +46,7 @@ def test_upgrade_from_the_old_distribution(tmp_path: pathlib.Path, wheels: pathl
     environment.install("--no-compile", PYTHONPATH=LIBRARIES)
     assert use(environment) == ""
     assert environment.run("holdfast", "--version").startswith("holdfast ")
-    # Both at a time are noticed, and the command in the warning removes them.
+    # Having both installed is detected, and the command in the warning removes them.
     environment.pip(*install_old)
     assert "run 'pip uninstall holdfast holdfast-cluster', then install" in use(environment)
     environment.pip("uninstall", "--yes", "holdfast", "holdfast-cluster")

@@ -1,4 +1,4 @@
-"""The wheel as users meet it: installs into an empty environment, works, leaves nothing behind."""
+"""The wheel installs into an empty environment, works, and uninstalls cleanly."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.scale import HANG, bound, report
 from tests.wheel.build import LINUX
 from tests.wheel.environment import LIBRARIES, Environment
 
-# Not Axon: its exceptions are those of holdfast.stm where it is installed.
+# Not Axon: if it is installed, holdfast.stm uses its exceptions.
 UPSTREAM = ["buildbot", "gc3libs", "grpc", "sqlalchemy", "twisted"]
 
 
@@ -31,13 +31,13 @@ class Installed(Environment):
     def __init__(self, root: pathlib.Path, wheels: pathlib.Path) -> None:
         super().__init__(root, wheels)
         self.before = self.files()
-        """What was there without it."""
+        """The files that existed before the installation."""
         began = time.monotonic()
-        # No index has its requirements: pip fails unless those of this environment are what it asks
-        # for.
+        # There is no index, so pip fails unless this environment already meets the wheel's
+        # requirements.
         self.install(PYTHONPATH=LIBRARIES)
         self.took = time.monotonic() - began
-        """How long that was, in seconds."""
+        """How long the installation took, in seconds."""
 
 
 def test_one_wheel_has_the_server_the_package_and_both_licences(wheels: pathlib.Path) -> None:
@@ -87,7 +87,7 @@ def test_a_cluster_runs_from_the_wheel(installed: Installed, tmp_path: pathlib.P
 
 
 def test_python_finds_the_package_and_its_requirements(installed: Installed) -> None:
-    """B1, B2: what the wheel requires is enough to import it, and no upstream is imported."""
+    """B1, B2: the wheel's requirements suffice to import it, and no upstream is imported."""
     found = installed.python(
         "import sys, holdfast, holdfast.stm, holdfast.persistence\n"
         f"print(holdfast.__file__, [name for name in {UPSTREAM} if name in sys.modules])",
@@ -113,7 +113,7 @@ def test_buildbot_finds_the_plugin_and_shells_the_launcher(installed: Installed)
     assert launcher.startswith(f"#!{installed.root}/bin/python")
 
 
-# The last one: nothing is installed any more.
+# Runs last, because it uninstalls the package.
 def test_uninstalling_leaves_nothing_behind(installed: Installed) -> None:
     installed.run("python", "-m", "compileall", "-q", str(installed.root / "lib"))
     assert installed.files() > installed.before

@@ -1,4 +1,4 @@
-"""The generated calls are those of the definitions."""
+"""The generated calls match the definitions."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The generated messages load, on every protobuf that we say they load on.
+"""The generated messages load on every supported protobuf version.
 
-The environments of scripts/test-python have one protobuf each, and this file runs in all of them.
+Each environment of scripts/test-python has one protobuf version, and this file runs in all of them.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def test_protobuf_is_one_that_we_support() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_definitions_lie_in_the_package(name: str) -> None:
-    """B1: no module ``holdfast.v1`` beside ours."""
+    """B1: there is no stray ``holdfast.v1`` module."""
     module = importlib.import_module(f"holdfast._wire.{name}")
     assert module.DESCRIPTOR.package == "holdfast.v1"
     for message in module.DESCRIPTOR.message_types_by_name:

@@ -1,7 +1,7 @@
 """Calls to the cluster, for code that runs on a reactor.
 
-A call with ``cluster`` is sent to that cluster only; if another one has replaced it, it raises
-``OtherCluster``.
+A call with ``cluster`` is sent only to that cluster, and raises ``OtherCluster`` if the cluster has
+been replaced.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Calls:
         self._deadline = deadline
 
     def read(self, call: Call[Req, Res], request: Req, cluster: str | None = None) -> Deferred[Res]:
-        """Makes a call that changes nothing; see ``Engine.read``."""
+        """Makes a read-only call; see ``Engine.read``."""
         return deferred_of(self.start_read(call, request, cluster))
 
     def write(
@@ -53,11 +53,11 @@ class Calls:
     def start_read(
         self, call: Call[Req, Res], request: Req, cluster: str | None = None
     ) -> Future[Res]:
-        """As :meth:`read`, for other threads."""
+        """Like :meth:`read`, but for other threads."""
         return self._engine.read(call, request, deadline=self._deadline, cluster=cluster)
 
     def start_write(
         self, call: Call[Req, Res], request: Req, cluster: str | None = None
     ) -> Future[Res]:
-        """As :meth:`write`, for other threads."""
+        """Like :meth:`write`, but for other threads."""
         return self._engine.write(call, request, deadline=self._deadline, cluster=cluster)

@@ -1,4 +1,4 @@
-"""How change sources are claimed for a connector."""
+"""Strategies that a connector uses to claim change sources."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ class Claims(Protocol):
         """
 
     def release(self, source: str) -> Deferred[None]:
-        """Releases a change source; ignores claims of others."""
+        """Releases a change source, unless another master holds the claim."""
 
 
 class PlainClaims:
-    """Claims without a lease, as Buildbot makes them: they last until they are released.
+    """Claims without a lease, as in Buildbot: they last until they are released.
 
-    Each master claims under its name. Only the claim that was made here is released, or one without
-    a lease, which a dead process may have left. Claims under a lease and newer claims stay,
-    although Buildbot's own connector deletes any claim.
+    Each master claims under its name. A release removes only a claim made here, or a claim without
+    a lease, which a dead process may have left. It keeps leased claims and newer claims, whereas
+    Buildbot's own connector deletes any claim.
     """
 
     def __init__(self, connection: Calls, masters: Any) -> None:

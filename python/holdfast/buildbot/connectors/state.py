@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from holdfast.client import Client
 
 LOCAL_KEYS = frozenset({"upstream_bsids", "lastCodebases"})
-"""Keys of schedulers whose values contain ids of the local database, of buildsets and changes."""
+"""Scheduler keys whose values contain local ids of buildsets and changes."""
 
 _OBJECTS_MAX = 10_000
 """The size of the cache of objects: more than a site with thousands of builders needs."""
@@ -87,8 +87,8 @@ class StateConnector:
         self.db = stock.db
         self.stock = stock
         self._calls = Calls(client, deadline)
-        # Not one of the master's caches: they are identified by name, and would still be filled by
-        # the first connector that has used the name.
+        # Not one of the master's caches: those are keyed by name, so the first connector that used
+        # the name would keep filling them.
         self._objects = AsyncLRUCache(self._find_object, _OBJECTS_MAX)
 
     @property
@@ -126,7 +126,7 @@ class StateConnector:
     def setState(self, objectid: int, name: str, value: Any) -> Deferred[Any]:  # noqa: N802
         """Overwrites the value of a key, and returns the current value.
 
-        This is another value only if another master wrote one at the same time. ``value`` is
+        The result differs from ``value`` only if another master wrote concurrently. ``value`` is
         encoded before the method returns.
 
         Raises:
@@ -148,13 +148,13 @@ class StateConnector:
         return Deferred.fromCoroutine(self._create(objectid, self._cut(name), thd_create_callback))
 
     def thdGetObjectId(self, conn: sa.Connection, name: str, class_name: str) -> ObjDict:  # noqa: N802
-        """As :meth:`getObjectId`, on a connection to the local database, without a reactor."""
+        """Like :meth:`getObjectId`, but on a local database connection and without a reactor."""
         return self.stock.thdGetObjectId(conn, name, class_name)
 
     def thdGetState(  # noqa: N802
         self, conn: sa.Connection, objectid: int, name: str, default: Any = Thunk
     ) -> Any:
-        """As :meth:`getState`, without a reactor. Blocks."""
+        """Like :meth:`getState`, but without a reactor. Blocks."""
         name = self._cut(name)
         found = self._thd_find_object(conn, objectid)
         if found is None or self.is_local(found, name):
@@ -167,7 +167,7 @@ class StateConnector:
     def thdSetState(  # noqa: N802
         self, conn: sa.Connection, objectid: int, name: str, value: Any
     ) -> Any:
-        """As :meth:`setState`, without a reactor. Blocks."""
+        """Like :meth:`setState`, but without a reactor. Blocks."""
         text, name = encoded(value), self._cut(name)
         found = self._thd_find_object(conn, objectid)
         if found is None or self.is_local(found, name):
@@ -216,7 +216,7 @@ class StateConnector:
     async def _write(
         self, found: NamedObject, key: str, text: bytes, if_revision: int | None = None
     ) -> wire.SetStateResponse:
-        """Overwrites a value in the cluster; only that of ``if_revision``, if given."""
+        """Overwrites a value in the cluster. With ``if_revision``, only at that revision."""
 
         def set_(place: Place) -> Deferred[wire.SetStateResponse]:
             request = self._set_request(place.object_id, key, text, self.fence(found))
@@ -229,7 +229,7 @@ class StateConnector:
     async def _write_new(
         self, found: NamedObject, key: str, text: bytes
     ) -> wire.CreateStateResponse:
-        """Writes a value in the cluster unless there is one."""
+        """Writes a value to the cluster unless the key already has one."""
 
         def create(place: Place) -> Deferred[wire.CreateStateResponse]:
             request = wire.CreateStateRequest(

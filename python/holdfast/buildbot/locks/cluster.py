@@ -1,7 +1,7 @@
 """The calls to the cluster for one lock of a build, as Deferreds.
 
-A lock's lease is renewed as often as the master's own. It lasts for ``lease + build_grace``, as the
-builds of a silent master do, and for :data:`STOP_S` more.
+A lock's lease is renewed as often as the master's own. It lasts for ``lease + build_grace``, like
+the builds of a silent master, plus :data:`STOP_S`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from holdfast.locks import Lock
 
 STOP_S = 5.0
-"""A build is stopped so many seconds before the lease of its lock can end."""
+"""A build is stopped this many seconds before its lock's lease can end."""
 TTL_MAX_S = 86_400.0
 """The longest lease that the cluster grants, in seconds."""
 LABEL_BYTES_MAX = 256
@@ -63,17 +63,17 @@ class LockCluster(Cluster):
     """The cluster, as used for locks. Closing it frees them."""
 
     def end(self) -> Future[None]:
-        """Frees all locks, and leaves all queues. For any thread; later calls connect again."""
+        """Frees all locks and leaves all queues, from any thread. Later calls reconnect."""
         return self.client.engine.close(deadline=2 * BRIEF_S)
 
     async def hold(self, need: Need, label: str, *, is_ahead: bool) -> Grant:
-        """Waits for a lock, at the end of its queue or ahead of it.
+        """Waits for a lock, either at the end of its queue or ahead of the queue.
 
         Raises:
             HoldfastError: the cluster cannot be reached, or refuses the request.
         """
         settings = self._settings
-        # A holder counts on 1 % less than its ttl.
+        # A holder relies on 1% less than its TTL.
         ttl = min((settings.lease + settings.build_grace + STOP_S) * 1.02, TTL_MAX_S)
         exclusive = Request(need.name, label=self._signed(label), ttl=ttl)
         if need.is_exclusive:
@@ -86,10 +86,11 @@ class LockCluster(Cluster):
                 if refused.reason != "OTHER_SLOTS":
                     raise
                 why = refused
-            # A busy lock would never be free for another capacity, but this turn is certain.
+            # A busy lock might never be free to change its capacity, but an exclusive turn always
+            # comes.
             note(f"{label} waits until the lock is empty, because its maxCount differs: {why}")
             (await self._hold(exclusive)).free()
-        # The same share of the capacity that others still use.
+        # Take the same share of the capacity that the other holders still use.
         lock = await self._get(need.name)
         capacity = (lock and lock.capacity) or need.capacity
         weight = -(-need.weight * capacity // need.capacity)
@@ -100,7 +101,7 @@ class LockCluster(Cluster):
         lock = await self._get(name)
         for holder in lock.holders if lock else ():
             who = holder.requester
-            # With a database for each master, the ids of other masters mean something else.
+            # With one database per master, the ids of other masters refer to different builds.
             if who is not None and (self._settings.database == "shared" or who.pid == os.getpid()):
                 build = _BUILD_LABEL.match(who.label)
                 if build is not None and int(build[1]) in buildids:
@@ -108,7 +109,7 @@ class LockCluster(Cluster):
         return False
 
     def relabel(self, grant: Grant, label: str) -> Deferred[None]:
-        """Changes what operators see of a holder."""
+        """Changes the holder's label, which operators see."""
         return self._deferred(grant.held.relabel(self._signed(label)))
 
     def _signed(self, label: str) -> str:
@@ -144,7 +145,7 @@ class Grant:
         return self.is_live and self._lease.life.remaining() > STOP_S + self._period
 
     def doubt(self) -> str | None:
-        """Returns why work under the lock must stop now, if it must."""
+        """Returns the reason why work under the lock must stop now, if there is one."""
         if self.is_live and self._lease.life.remaining() > STOP_S:
             return None
         loss = self._lease.life.loss()
@@ -169,10 +170,10 @@ class Grant:
 
 
 class _Locks(Locks):
-    """Locks whose leases end in the cluster as soon as possible after they have ended here.
+    """Locks whose leases are ended in the cluster as soon as possible after they end locally.
 
-    The cluster's clock stands still during an outage. A lease that was lost or given up meanwhile
-    would hold its lock, or get it from the queue, for minutes afterwards.
+    The cluster clock stops during an outage. A lease that was lost or given up in that time would
+    otherwise keep its lock, or be granted it from the queue, for minutes afterwards.
     """
 
     async def open_lease(self, request: Request) -> LeaseHolder:

@@ -1,7 +1,7 @@
-"""Everything that one master has for its locks.
+"""The lock-related state of one master.
 
-The locks have a client of their own, because builds outlive a reconfiguration that replaces the
-plug-in's layout. A lock stays with the client that got it.
+Locks use a separate client, because builds outlive a reconfiguration that replaces the plug-in's
+layout. A lock stays with the client that acquired it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.cluster import ClusterSettings
 
 SWEEP_S = 10.0
-"""How often reservations and grants are checked for being still needed, in seconds."""
+"""How often to check that reservations and grants are still needed, in seconds."""
 _NAME = "holdfast-locks"
 
 
@@ -63,7 +63,7 @@ class Desk(ReconfigurableServiceMixin, SharedService):
         return desk
 
     def has_cluster(self) -> bool:
-        """Whether the plug-in is configured, or was: running builds may still need locks."""
+        """Whether the plug-in is or was configured. Running builds may still need locks."""
         return bool(self._clusters)
 
     def reconfigServiceWithBuildbotConfig(self, new_config: Any) -> None:  # noqa: N802
@@ -75,7 +75,7 @@ class Desk(ReconfigurableServiceMixin, SharedService):
         self._clusters.append(LockCluster(settings, self._master))
         self._settings = settings
         self._stop_watchdog()
-        # A master whose reactor hangs loses its lease first, and its builds after the grace.
+        # A master with a hung reactor loses its lease first, and its builds after the grace period.
         limit = settings.watchdog and settings.watchdog + settings.build_grace
         self._watchdog = Watchdog(self._master.reactor, limit, self._abandon)
         self._watchdog.start()
@@ -91,7 +91,7 @@ class Desk(ReconfigurableServiceMixin, SharedService):
         self._stop_watchdog()
         self.reservations.close()
         self.owners.sweep()
-        # Builds outlive a clean shutdown that SIGTERM interrupts. The exit frees their locks.
+        # Builds outlive a clean shutdown that SIGTERM interrupts. Process exit frees their locks.
         if not self.owners.is_any_inside:
             for ending in [cluster.end() for cluster in self._clusters]:
                 try:

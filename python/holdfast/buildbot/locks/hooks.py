@@ -30,18 +30,18 @@ if TYPE_CHECKING:
 Call = Callable[..., Any]
 
 _request: ContextVar[Any] = ContextVar("request", default=None)
-"""The build request for which the distributor asks."""
+"""The build request that the distributor is asking about."""
 
 
 class _Taken:
-    """Stands for locks that the cluster has not granted."""
+    """A placeholder for locks that the cluster has not granted."""
 
     def isAvailable(self, _requester: Any, _access: Any) -> bool:  # noqa: N802
         return False
 
 
 def install() -> None:
-    """Wraps the methods once, or reports that this Buildbot lacks them."""
+    """Wraps the methods once, or reports that this Buildbot version lacks them."""
     lack = _wrap()
     if lack is not None:
         config.error(f"HoldfastLock: {lack}")

@@ -1,7 +1,7 @@
-"""The tickets of builds and steps, from their wait to their release.
+"""The tickets of builds and steps, from queueing to release.
 
-When a ticket holds its locks, its owner has one turn of the reactor to claim them. If it does not,
-because one of Buildbot's own locks is taken, the locks go back.
+Once a ticket holds its locks, its owner has one reactor turn to claim them. If it does not, because
+one of Buildbot's own locks is taken, the locks are released.
 """
 
 from __future__ import annotations
@@ -59,12 +59,12 @@ class Owners:
         self._master = master
         self._cluster = cluster
         self._has_cluster = has_cluster
-        # By id, because equal steps of different builds compare equal.
+        # Keyed by id, because identical steps of different builds compare equal.
         self._uses: dict[int, _Use] = {}
 
     @property
     def is_any_inside(self) -> bool:
-        """Whether a build or step works under a lock."""
+        """Whether any build or step is running under a lock."""
         return any(use.claims for use in self._uses.values())
 
     def adopt(self, build: Build, ticket: Ticket) -> None:
@@ -73,7 +73,7 @@ class Owners:
         self._uses[id(build)] = _Use(build, ticket)
 
     def wait(self, owner: Any, needs: tuple[Need, ...]) -> defer.Deferred[None]:
-        """Fires when the owner has its turn, or must ask again. Never fires at once."""
+        """Fires when it is the owner's turn, or the owner must ask again. Never fires at once."""
         use = self._uses.get(id(owner))
         if use is None or use.ticket.needs != needs:
             self.close(owner)
@@ -89,14 +89,14 @@ class Owners:
         return use.waiting
 
     def stop_waiting(self, owner: Any, waiting: defer.Deferred[None]) -> None:
-        """Ends a wait. A step also names its earlier waits, which are ignored."""
+        """Ends a wait. A step also passes its earlier waits, which are ignored."""
         use = self._uses.get(id(owner))
         if use is not None and use.waiting is waiting:
             self.close(owner)
             waiting.callback(None)
 
     def queue_again(self, name: str | None = None) -> None:
-        """Lets those that wait for this lock, or for any, ask again with the new configuration."""
+        """Makes the waiters for this lock, or for any lock, retry with the new configuration."""
         for use in list(self._uses.values()):
             names = (None, *(need.name for need in use.ticket.needs))
             if use.waiting is not None and name in names:
@@ -107,7 +107,7 @@ class Owners:
         return id(owner) in self._uses and self._uses[id(owner)].has_turn
 
     def claim(self, owner: Any) -> None:
-        """Counts a claim, during the owner's turn."""
+        """Records a claim made during the owner's turn."""
         self._uses[id(owner)].claims += 1
 
     def has_claims(self, owner: Any) -> bool:
@@ -115,11 +115,11 @@ class Owners:
         return id(owner) in self._uses and self._uses[id(owner)].claims > 0
 
     def is_inside(self, owner: Any) -> bool:
-        """Whether the owner may work under its locks. If it has just lost one, stops its build."""
+        """Whether the owner may run under its locks. Stops its build if it just lost a lock."""
         return self.has_claims(owner) and self._uses[id(owner)].ticket.check()
 
     def release(self, owner: Any) -> None:
-        """Ends a claim, and frees the locks with the last one."""
+        """Ends a claim. Ending the last claim frees the locks."""
         if self.has_claims(owner):
             use = self._uses[id(owner)]
             # A step that has ended without its lock does not count.

@@ -19,16 +19,16 @@ if TYPE_CHECKING:
 
 
 class RealLock(RealMasterLock):
-    """Passes the calls of builds and steps on to their tickets.
+    """Forwards the calls of builds and steps to their tickets.
 
-    For the distributor and for workers it is always available: :mod:`.hooks` makes a reservation
-    for the former, and gives a worker's locks to each of its builds.
+    To the distributor and to workers, the lock always appears available: :mod:`.hooks` makes a
+    reservation for the distributor, and adds a worker's locks to each of its builds.
     """
 
     maxCount: int  # noqa: N815
 
     def updateFromLockId(self, lockid: Any, config_version: int) -> None:  # noqa: N802
-        """Applies a new ``maxCount``, also to the builds and steps that wait."""
+        """Applies a new ``maxCount``, including to waiting builds and steps."""
         before = self.maxCount
         super().updateFromLockId(lockid, config_version)
         self.description = f"<HoldfastLock({self.lockName}, {self.maxCount})>"
@@ -53,11 +53,11 @@ class RealLock(RealMasterLock):
             self._owners.claim(owner)
 
     def isOwner(self, owner: Any, access: Any) -> bool:  # noqa: N802
-        """Whether the owner has a claim to release. Steps insist on that with ``count=0``, too."""
+        """Whether the owner has a claim to release. Steps require one even with ``count=0``."""
         return _is_exempt(owner, access) or self._owners.has_claims(owner)
 
     def release(self, owner: Any, access: Any) -> None:
-        """Ends a claim. The owner's locks are freed with its last one."""
+        """Ends a claim. Ending the owner's last claim frees its locks."""
         if not _is_exempt(owner, access):
             self._owners.release(owner)
 
@@ -67,12 +67,12 @@ class RealLock(RealMasterLock):
 
 
 def in_cluster(locks: Iterable[tuple[Any, Any]] | None) -> list[tuple[RealLock, Any]]:
-    """Returns those of Buildbot's pairs of lock and access that are of a ``HoldfastLock``."""
+    """Returns the (lock, access) pairs whose lock is a ``HoldfastLock``."""
     return [(lock, access) for lock, access in locks or () if isinstance(lock, RealLock)]
 
 
 def needs_of(locks: Iterable[tuple[Any, Any]]) -> tuple[Need, ...]:
-    """Returns what a list of Buildbot's locks needs from the cluster, sorted by name."""
+    """Returns the cluster locks needed for a list of Buildbot's locks, sorted by name."""
     accesses: dict[RealLock, list[LockAccess]] = {}
     for lock, access in in_cluster(locks):
         if _access(access).count:

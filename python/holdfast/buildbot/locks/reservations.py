@@ -1,10 +1,10 @@
-"""A master's places in the queues, for build requests that have not started.
+"""A master's places in the lock queues, for build requests that have not started.
 
 All requests that need the same locks share one reservation. So masters take turns, and Buildbot's
-priorities decide which request gets the turn of this master.
+priorities decide which request gets this master's turn.
 
-The distributor looks at the requests of one builder at a time, in a *pass*. A reservation lasts
-while it is the reason why some builder's last pass has left a request waiting.
+The distributor checks the requests of one builder at a time, in a *pass*. A reservation is kept as
+long as some builder's last pass left a request waiting for it.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 
 QUICK_S = 0.2
 """How long a pass waits for a new reservation, in seconds, so that a free lock needs no second
-pass. After one such wait in vain, the pass waits no more."""
+pass. After one such wait times out, the pass does not wait again."""
 UNUSED_S = 60.0
-"""A grant is given back if the distributor has not come for it in so many seconds."""
+"""A grant is released if the distributor has not used it within this many seconds."""
 
 Key = tuple[tuple[Need, ...], Optional[int]]
-"""The locks; and a buildset, if the reservation is only for going ahead of the queue."""
+"""The locks, plus a buildset if the reservation is only for skipping the queue."""
 
 
 @dataclass
@@ -58,7 +58,7 @@ class Reservations:
 
     @contextlib.contextmanager
     def during_pass(self, builder: str) -> Iterator[None]:
-        """Surrounds a pass. Afterwards, the reservations that no builder needs are closed."""
+        """Wraps a pass. Afterwards, closes the reservations that no builder needs."""
         before = [one for one in self._all.values() if builder in one.builders]
         for one in before:
             one.builders.remove(builder)
@@ -66,7 +66,7 @@ class Reservations:
         try:
             yield
         except Exception:
-            # Probably the database is away. The next sweep repeats the pass.
+            # The database is probably down. The next sweep repeats the pass.
             for one in before:
                 one.builders.add(builder)
             raise
@@ -93,7 +93,7 @@ class Reservations:
         return False
 
     def take(self, build: Any) -> Ticket | None:
-        """Returns the ticket with which a build was allowed to start, and forgets it."""
+        """Removes and returns the ticket that allowed a build to start."""
         if self._offer is None or self._offer[0] != build.requests[0].id:
             return None
         one = self._all.pop(self._offer[1], None)
@@ -103,7 +103,7 @@ class Reservations:
         return one.ticket
 
     def sweep(self) -> None:
-        """Asks for passes, because none follows if a request is cancelled or a worker leaves."""
+        """Requests passes. Buildbot runs none when a request is cancelled or a worker leaves."""
         botmaster, now = self._master.botmaster, self._master.reactor.seconds()
         for key, one in list(self._all.items()):
             one.builders &= botmaster.builders.keys()
@@ -164,6 +164,7 @@ class Reservations:
 
     def _wake(self, builders: set[str]) -> None:
         if builders:
-            # In a later turn: a pass may begin at once, and it changes the reservations.
+            # Deferred to a later turn, because a pass may begin at once and change the
+            # reservations.
             start = self._master.botmaster.brd.maybeStartBuildsOn
             self._master.reactor.callLater(0, start, sorted(builders))

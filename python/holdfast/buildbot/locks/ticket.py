@@ -1,9 +1,9 @@
-"""Acquires all locks of one list, and watches them.
+"""Acquires all locks in a list, and monitors them.
 
-The locks are taken in the order of their names. That alone does not prevent deadlocks, because the
-holder of a later lock may have a step, or a triggered build, that needs an earlier one. So a ticket
-gives back what it holds when the next lock takes too long, and keeps only its place for that one.
-Its patience grows each time, so that it gets all locks even if each of them is always busy.
+The locks are taken in name order. That alone does not prevent deadlocks, because the holder of a
+later lock may have a step, or a triggered build, that needs an earlier lock. So when the next lock
+takes too long, a ticket releases the locks it holds and keeps only its place in that lock's queue.
+The time-out grows each time, so the ticket gets all its locks even if each is always busy.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from holdfast.buildbot.locks.cluster import Grant, LockCluster, Need
 
 PATIENCE_S = 2.0
-"""How long a ticket first holds locks while it waits for a later one, in seconds."""
+"""How long a ticket initially holds locks while it waits for a later lock, in seconds."""
 GROWTH = 4
-"""The factor by which that time grows. Five turns make it longer than half an hour."""
+"""The factor by which that time grows. After five rounds it exceeds half an hour."""
 OUT_OF_ORDER_S = 1.0
-"""How long it holds locks while it waits for an earlier one. Every cycle of tickets has such a
-wait, so this time never grows."""
+"""How long a ticket holds locks while it waits for an earlier lock. Every cycle of tickets contains
+such a wait, so this time never grows."""
 
 
 class Ticket:
@@ -37,11 +37,11 @@ class Ticket:
 
     Args:
         master: the master.
-        cluster: returns the cluster of the present configuration.
+        cluster: returns the cluster of the current configuration.
         needs: the locks, sorted by name.
-        request: the build request. If a build that waits for it holds one of the locks, the ticket
-            goes ahead of that lock's queue: behind an exclusive waiter, it would wait for ever.
-        is_only_ahead: the ticket does nothing unless it may go ahead.
+        request: the build request. If a build that waits for this request holds one of the locks,
+            the ticket skips that lock's queue. Behind an exclusive waiter, it would wait forever.
+        is_only_ahead: the ticket does nothing unless it may skip the queue.
     """
 
     def __init__(
@@ -69,16 +69,16 @@ class Ticket:
         """Which lock it has lost, and why."""
 
     def acquire(self, label: str, listener: Callable[[], None]) -> None:
-        """Gets the locks under this label, and keeps those that it has.
+        """Acquires the locks under this label, keeping any that it already holds.
 
-        ``listener`` is called in a later turn when all are held, and again if one is lost.
+        ``listener`` is called in a later turn when all locks are held, and again if one is lost.
         """
         self.detach()
         self._label, self._listener = label, listener
         self._running = [spawn(self._acquire(), f"acquiring the locks of {label}")]
 
     def check(self) -> bool:
-        """Returns whether all locks are held. Compares the clock, and reports a loss first."""
+        """Returns whether all locks are held. First checks the clock and reports any loss."""
         for name, grant in list(self._grants.items()):
             why = grant.doubt()
             if why is not None:
@@ -86,7 +86,7 @@ class Ticket:
         return self.is_held
 
     def detach(self) -> None:
-        """Stops waiting, and tells the listener nothing more. Keeps the locks that it has."""
+        """Stops waiting and stops notifying the listener. Keeps the locks already held."""
         running, self._running = self._running, []
         self.is_held, self.loss = False, None
         for one in running:
@@ -122,7 +122,7 @@ class Ticket:
             try:
                 await self._cluster().relabel(grant, self._label)
             except HoldfastError as error:
-                # A cluster that is full refuses a longer label, but the lock is held.
+                # A full cluster refuses a longer label, but the lock is still held.
                 if not is_final(error):
                     self._grants.pop(name).free()
 
@@ -149,7 +149,7 @@ class Ticket:
                 patience *= GROWTH
 
     async def _add(self, need: Need, patience: float) -> bool:
-        """Waits for one more lock; returns whether it gave others back meanwhile."""
+        """Waits for one more lock; returns whether it released other locks meanwhile."""
         had = len(self._grants)
         timer = self._master.reactor.callLater(patience, self._give_back)
         try:
@@ -171,14 +171,14 @@ class Ticket:
                 return await self._cluster().hold(need, self._label, is_ahead=is_ahead)
             except defer.CancelledError:
                 raise
-            except Exception as error:  # Of the cluster or the database.
+            except Exception as error:  # From the cluster or the database.
                 if type(error) is not noted:
                     note(f"{self._label} cannot queue for {need.name!r} yet: {cause_of(error)}")
                 noted = type(error)
             await self._sleep(BRIEF_S)
 
     async def _held_by_parents(self) -> set[str]:
-        """Returns the names of the locks that are held by builds which wait for this one."""
+        """Returns the names of the locks held by builds that are waiting for this build."""
         if self._request is None or not self._request.waitedFor:
             return set()
         parents = await _waiting_builds(self._master.db, self._request.bsid)
@@ -194,7 +194,7 @@ class Ticket:
 
 
 async def _waiting_builds(db: Any, bsid: int) -> set[int]:
-    """Returns the ids of the build that waits for a buildset, and of those that wait for it."""
+    """Returns the ids of the builds that wait for a buildset, directly or indirectly."""
     found: set[int] = set()
     while (buildid := (await db.buildsets.getBuildset(bsid)).parent_buildid) is not None:
         found.add(buildid)

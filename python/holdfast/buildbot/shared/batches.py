@@ -20,11 +20,11 @@ from typing import Any
 Key = tuple[str, ...]
 
 BATCH_BYTES = 256 << 10
-"""Of the messages in one value. With the escapes of a part, it stays below the limit of 1 MiB."""
+"""The size limit of the messages in one value. Even when escaped as a part, they fit in 1 MiB."""
 MESSAGE_BYTES_MAX = 16 << 20
 """A larger message reaches only its own master. A change with 100,000 files has about 6 MiB."""
 OUTBOX_BYTES_MAX = 32 << 20
-"""Of the messages that wait for the cluster. The oldest are dropped, those for browsers first."""
+"""The size limit of unsent messages. The oldest are dropped, starting with those for browsers."""
 AGE_MAX_S = 60.0
 """An older message is dropped: a late "stop this worker" would surprise its sender."""
 _TIME = "\x00time"
@@ -43,7 +43,7 @@ def encode(body: Any) -> str:
 
 
 def decode(text: str | bytes) -> Any:
-    """Reads the text of :func:`encode`. Times come back as ``datetime``, as in local messages."""
+    """Decodes the output of :func:`encode`. Times become ``datetime``, as in local messages."""
     return json.loads(text, object_hook=_rich)
 
 
@@ -79,14 +79,14 @@ class Outbox:
         self._entries: deque[_Entry] = deque()
         self._bytes = 0
         self.dropped = 0
-        """The number of messages that were too old, or had no room."""
+        """The number of messages dropped because they were too old or the outbox was full."""
 
     def __bool__(self) -> bool:
         return bool(self._entries)
 
     @property
     def is_full(self) -> bool:
-        """Whether enough messages wait to fill a value."""
+        """Whether enough messages are waiting to fill a value."""
         return self._bytes >= BATCH_BYTES
 
     def put(self, key: Key, body: str, now: float) -> None:
@@ -103,7 +103,7 @@ class Outbox:
             self._make_room()
 
     def take(self, now: float) -> list[bytes]:
-        """Removes the oldest messages; returns them as one value, or as the parts of one."""
+        """Removes the oldest messages; returns them as one value, or as the parts of a message."""
         texts: list[str] = []
         size = 0
         while self._entries:
@@ -134,7 +134,7 @@ class Outbox:
         return f'{{"life":"{self._life}","n":{self._n},{fields}}}'.encode()
 
     def _make_room(self) -> None:
-        """Frees half of the room, so that the next messages cost no scan."""
+        """Frees half of the capacity, so that the next messages need no scan."""
         for spares_steering in (True, False):
             kept: deque[_Entry] = deque()
             for entry in self._entries:

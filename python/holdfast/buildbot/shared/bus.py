@@ -1,7 +1,7 @@
-"""Carries messages between masters through the cluster, at best effort.
+"""Carries messages between masters through the cluster, on a best-effort basis.
 
 Each master writes its batches to one key of an object, and watches that object. The object is named
-after the database, so two sites in one namespace never hear each other.
+after the database, so two sites in one namespace never receive each other's messages.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 
 CLASS_NAME = "holdfast.buildbot.Messages"
 GATHER_S = 0.03
-"""How long a message waits for others, in seconds. It bounds a master's writes to the cluster."""
+"""How long a message waits to be batched, in seconds. Limits a master's rate of cluster writes."""
 
 
 class Bus:
     """The messages of one master.
 
     Args:
-        cluster: carries them.
+        cluster: carries the messages.
         site: identifies the database.
-        masterid: the master's id there.
-        deliver: called with key and body of each message of another master.
+        masterid: the master's id in the database.
+        deliver: called with the key and body of each message from another master.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Bus:
         await forgetting.addTimeout(BRIEF_S, self._reactor, lambda *_: None)
 
     async def forget(self, masterid: int | str) -> None:
-        """Deletes the last batch of a master that has gone, if the cluster answers."""
+        """Deletes the last batch of a departed master, if the cluster answers."""
         try:
             await self._cluster.remove_value(await self._object(), str(masterid))
         except HoldfastError as error:
@@ -117,7 +117,7 @@ class Bus:
             try:
                 await self._cluster.follow_writes(await self._object(), self._seen)
             except HoldfastError as error:
-                # The lease reports a cluster that is away. Sweeps make up for what is missed.
+                # The lease code reports cluster outages. Sweeps make up for missed messages.
                 await self._pause(error)
 
     async def _pause(self, error: HoldfastError) -> None:

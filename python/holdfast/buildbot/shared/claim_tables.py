@@ -1,4 +1,4 @@
-"""The tables that say which master runs a scheduler, a change source or another service."""
+"""The tables that record which master runs a scheduler, a change source or another service."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class ClaimTable:
         self._fixed = fixed
 
     def owners(self, conn: sa.Connection) -> dict[int, int]:
-        """Returns the id of the master, by the id of the service."""
+        """Returns a map from service id to master id."""
         rows = conn.execute(sa.select(self._service, self._master).where(*self._rows()))
         return {int(serviceid): int(masterid) for serviceid, masterid in rows}
 
@@ -62,12 +62,12 @@ class ClaimTable:
         return True
 
     def holds(self, conn: sa.Connection, serviceid: int, masterid: int) -> bool:
-        """Whether a master has a claim. If so, it keeps it until the transaction ends."""
+        """Whether a master has a claim. If so, the claim is locked until the transaction ends."""
         query = sa.select(self._master).where(*self._rows(masterid, serviceid))
         return conn.scalar(query.with_for_update(read=True)) is not None
 
     def free(self, conn: sa.Connection, masterid: int, serviceid: int | None = None) -> int:
-        """Deletes one claim of a master, or all of them; returns their number."""
+        """Deletes one or all claims of a master; returns how many were deleted."""
         deleted = conn.execute(self._table.delete().where(*self._rows(masterid, serviceid)))
         return int(deleted.rowcount)
 

@@ -1,6 +1,6 @@
-"""The services of this master that one master runs at a time, compared with the claim tables.
+"""Reconciles this master's services with the claim tables. Each runs on one master at a time.
 
-A service steps down when its row is gone, not when the master's lease ends. A free service is
+A service steps down when its row is deleted, not when the master's lease ends. A free service is
 claimed at once, not at Buildbot's next attempt five minutes later.
 """
 
@@ -31,7 +31,7 @@ class Claims:
 
     Args:
         master: the master.
-        rows: the claims of ``HoldfastOne`` services. Those of others are in Buildbot's own tables.
+        rows: the claims of ``HoldfastOne`` services. Other claims are in Buildbot's own tables.
     """
 
     def __init__(self, master: BuildMaster, rows: Rows) -> None:
@@ -48,11 +48,11 @@ class Claims:
         self.loop = Loop(master.reactor, "checking the claims", self._sweep)
 
     def holders(self, kind: type[H]) -> list[H]:
-        """Returns the holders of a class."""
+        """Returns the holders of the given class."""
         return [one for one in self._holders if isinstance(one, kind) and not one.is_gone]
 
     def active(self, table: ClaimTable) -> list[str]:
-        """Returns the names of the services of a table that this master runs."""
+        """Returns the names of the services in a table that this master runs."""
         return sorted(
             one.service.name for one in self._holders if one.table is table and one.service.active
         )
@@ -60,7 +60,7 @@ class Claims:
     async def adopt(
         self, patches: Patches, manager: Any, holder_of: Callable[[Any], Holder | None]
     ) -> None:
-        """Adopts the services of a manager, now and later. ``holder_of`` may return None."""
+        """Adopts a manager's current and future services. ``holder_of`` may return None."""
 
         def keep(service: Any) -> Holder | None:
             holder = holder_of(service) if isinstance(service, ClusteredBuildbotService) else None
@@ -80,16 +80,16 @@ class Claims:
         await _all(found, lambda holder: holder.adopt_running(), "adopting")
 
     async def hand_over(self) -> None:
-        """Releases each service as soon as it is idle, and claims none again."""
+        """Releases each service as soon as it is idle, and stops claiming."""
         self._is_leaving = True
         await _all(self.holders(Holder), lambda holder: holder.hand_over(), "handing over")
 
     async def hand_back(self) -> None:
-        """Returns all services to Buildbot's own rules."""
+        """Returns control of all services to Buildbot."""
         await _all(self.holders(Holder), lambda holder: holder.hand_back(), "handing back")
 
     async def free(self, masterid: int) -> int:
-        """Deletes all claims of a master; returns their number."""
+        """Deletes all claims of a master; returns how many were deleted."""
 
         def free(conn: sa.Connection) -> int:
             return sum(table.free(conn, masterid) for table in self._tables)
@@ -102,7 +102,7 @@ class Claims:
 
     async def _sweep(self) -> None:
         self._holders = self.holders(Holder)
-        # Taken before the read, which may miss a claim that is made meanwhile.
+        # Collected before the read, which may miss a concurrent claim.
         tenures = [(holder, holder.tenure) for holder in self._holders]
         tables = {holder.table for holder in self._holders}
         owners = await self._master.db.pool.do(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 async def clean_up(master: BuildMaster, masterid: int, name: str) -> list[int]:
-    """Ends the builds of a master whose claims are free; returns the requests to be built again."""
+    """Ends the builds of a master whose claims were freed; returns the requests to rebuild."""
     db, updates = master.db, master.data.updates
     workers = db.model.connected_workers
     connected = sa.select(workers.c.workerid).where(workers.c.masterid == masterid)
@@ -48,10 +48,10 @@ async def clean_up(master: BuildMaster, masterid: int, name: str) -> list[int]:
 
 
 async def retry_running_builds(master: BuildMaster) -> None:
-    """Lets the builds that a stopping master is about to interrupt run again on another one.
+    """Makes the builds that a stopping master is about to interrupt retry on another master.
 
-    Buildbot means to do that, but the interrupted step ends as cancelled, which outranks a retry.
-    It also cancels each build that is waited for, even if the waiting build is on another master.
+    Buildbot intends to do this, but the interrupted step ends as cancelled, which outranks a retry.
+    Buildbot also cancels any build that another build waits for, even one on another master.
     """
     builds = [build for builder in master.botmaster.builders.values() for build in builder.building]
     mine = {build.buildid for build in builds}

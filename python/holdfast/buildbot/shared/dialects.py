@@ -1,4 +1,4 @@
-"""What differs between PostgreSQL and MariaDB: errors, time-outs and table engines."""
+"""Differences between PostgreSQL and MariaDB: errors, time-outs and table engines."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle
 
 
 def is_read_only(error: sa.exc.DBAPIError) -> bool:
-    """Whether the connection leads to a former primary. Only a new one can reach the current."""
+    """Whether the connection leads to a former primary. If so, a new connection is needed."""
     return _sqlstate(error.orig) == "25006" or error.orig.args[:1] == (1290,)
 
 
@@ -72,7 +72,7 @@ def is_transient(error: sa.exc.DBAPIError) -> bool:
         return cause.args[0] in _MARIADB_TRANSIENT
     code = _sqlstate(cause)
     if code is None:
-        # The driver's own error: the server has not answered.
+        # The error comes from the driver itself: the server did not answer.
         return isinstance(error, sa.exc.OperationalError)
     return code.startswith(_POSTGRESQL_TRANSIENT)
 

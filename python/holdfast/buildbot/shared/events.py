@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.wants import Wants
 
 QUEUED = ("holdfast", "reports", "queued")
-"""The message that a report waits for another master."""
+"""The message announcing that a report is waiting for another master."""
 _FREE = '{"master":null'
 _IN_TRANSACTION = (("builds", None, "finished"), ("buildsets", None, "complete"))
 
@@ -78,7 +78,7 @@ class Events:
         texts = self._texts(key, None)
 
         def rider(conn: sa.Connection, result: Any) -> None:
-            # Of two masters that complete a buildset at once, one changes no row.
+            # If two masters complete a buildset at once, one of them changes no row.
             if result.rowcount:
                 self._insert(conn, texts)
 
@@ -114,7 +114,7 @@ class Events:
         name = f"{time.time_ns():016x}-{next(self._numbers):08x}-{secrets.token_hex(4)}"
         texts = {}
         for objectid in objectids:
-            # The producer reports if it can: its reporter is configured for its builders.
+            # The producer reports if it can, because its reporter is configured for its builders.
             is_mine = self._reports.can_report(objectid, key, message)
             report = {
                 "master": self._master.masterid if is_mine else None,

@@ -51,7 +51,7 @@ class Feed:
         self._loading = defer.DeferredLock()
 
     async def list(self, ledgers: Collection[Ledger]) -> Mapping[str, Listing]:
-        """Lists all ids that one of these ledgers may not have handled, by table."""
+        """Lists, by table, all ids that any of these ledgers may not have handled."""
 
         def read(conn: sa.Connection) -> dict[str, Listing]:
             listings = {}
@@ -65,7 +65,7 @@ class Feed:
         return listings
 
     async def message(self, table: str, id_: int) -> Any:
-        """Returns the message that has announced a row, or None if the row was deleted."""
+        """Returns the message that announced a row, or None if the row was deleted."""
         async with self._loading:
             if (table, id_) not in self._messages:
                 if len(self._messages) >= MESSAGES_KEPT:
@@ -74,7 +74,7 @@ class Feed:
             return self._messages[table, id_]
 
     async def open_ledgers(self, schedulerids: Collection[int]) -> None:
-        """Gives each scheduler that has no ledger one that starts at the newest change."""
+        """Creates the missing scheduler ledgers, starting at the newest change."""
 
         def create(conn: sa.Connection) -> None:
             missing = set(map(str, schedulerids)) - set(self.ledgers.all(conn))
@@ -141,7 +141,7 @@ class Feed:
 
 
 async def completed(master: BuildMaster, bsids: Collection[int]) -> Mapping[int, int]:
-    """Returns the results of those of the buildsets that are complete, by id."""
+    """Returns the results of the completed buildsets among these, by id."""
     buildsets = master.db.model.buildsets.c
 
     def read(conn: sa.Connection, wanted: Collection[int]) -> dict[int, int]:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.claim_tables import ClaimTable
 
 RELEASED = ("holdfast", "claims", "released")
-"""The message that a claim may be free."""
+"""The message announcing that a claim may be free."""
 
 
 class Tenure:
@@ -37,7 +37,7 @@ class Tenure:
     def guard(self, conn: sa.Connection) -> None:
         """Refuses a transaction unless the claim is valid; see :class:`.transactions.Terms`."""
         holder = self._holder
-        # The flag is read last: the row may be that of a later tenure.
+        # Read the flag last, because the row may belong to a later tenure.
         if not holder.table.holds(conn, self.serviceid, holder.master.masterid) or self.is_over:
             holder.master.reactor.callFromThread(holder.lost, self)
             raise ClaimLost(holder.service.name)
@@ -57,7 +57,7 @@ class Holder:
         self.is_gone = False
         """Whether the service has stopped, or was handed back."""
         self.is_heir = False
-        """Whether the current tenure did not begin with the start of the service."""
+        """Whether the current tenure began later than the start of the service."""
         self._changing = defer.DeferredLock()
 
     def adopt(self) -> None:
@@ -88,7 +88,7 @@ class Holder:
         await self._step_down()
 
     async def hand_back(self) -> None:
-        """Returns the service to Buildbot's own rules."""
+        """Returns control of the service to Buildbot."""
         await self.hand_over()
         self._let_go()
         wake(self.service)

@@ -1,11 +1,11 @@
-"""A job is one piece of work of a scheduler or change source: a poll, a change, a timer.
+"""Jobs: the units of work of a scheduler or change source, such as a poll, a change or a timer.
 
-Buildbot's connectors do not know who calls them. So a job runs in a context that names it, and
-Twisted keeps that context over every ``yield`` and ``await``. In that context:
+Buildbot's connectors do not know their caller. So a job runs in a context that identifies it, and
+Twisted keeps that context across every ``yield`` and ``await``. In that context:
 
 - Each write checks the job's claim, in the write's own transaction.
-- State is held back and stored when the job ends. Otherwise a poller or timer could store that it
-  has done something, and die before it does.
+- State is held back and stored when the job ends. Otherwise a poller or timer could record work as
+  done, and die before doing it.
 - The job decides what is written together with a new change or buildset.
 """
 
@@ -36,7 +36,7 @@ current: ContextVar[Optional[Job]] = ContextVar("holdfast_job", default=None)  #
 
 
 class Job:
-    """One job. Subclasses decide about changes, buildsets and messages."""
+    """One job. Subclasses decide how to handle changes, buildsets and messages."""
 
     def __init__(self, master: BuildMaster, tenure: Tenure) -> None:
         self.master = master

@@ -1,4 +1,4 @@
-"""Puts the parts of the layout together, and follows the master's start, reconfiguration and stop.
+"""Assembles the layout, and follows the master's start, reconfiguration and stop.
 
 A starting master joins as soon as it has a database and a message queue, before Buildbot cleans up
 after its last run. A stopping master hands over first, and leaves when all services have stopped.
@@ -45,11 +45,11 @@ if TYPE_CHECKING:
 Call = Callable[..., Any]
 
 STOP_S = 20.0
-"""How long a stopping master waits for a database that is away, in seconds."""
+"""How long a stopping master waits for an unreachable database, in seconds."""
 REPORTS_S = 5.0
 """How long a stopping master sends its last reports, in seconds."""
 NAMES_MAX = 1000
-"""Of each list in the status for operators."""
+"""The maximum length of each list in the status for operators."""
 
 
 class Shared:
@@ -107,7 +107,7 @@ class Shared:
         note(f"sharing the database as master {master.masterid}, epoch {self._membership.epoch}")
 
     async def stop(self) -> None:
-        """Gives Buildbot its own rules back, if the plug-in is removed from a running master."""
+        """Returns control to Buildbot when the plug-in is removed from a running master."""
         if self._is_joined and self._master.running:
             await self._claims.hand_back()
             await self._drain_reports()
@@ -118,7 +118,7 @@ class Shared:
         """Applies new settings. The master keeps its claims and its builds."""
         if settings == self._settings:
             return
-        # Equipped only, because a source that is added later asks the new link itself.
+        # Only equipped sources, because a source that is added later uses the new link anyway.
         sources = [one.service for one in self._claims.holders(Source) if one.is_equipped]
         for service in sources:
             self._link.poll_requests.remove(service)
@@ -150,7 +150,7 @@ class Shared:
             self._claims.loop.wake()
             return
         self._link.suspend("lets other masters take over: its database does not answer")
-        # No fence stops these, and this master would not learn that it has lost them.
+        # These are not fenced, and this master would not notice that it has lost them.
         for holder in self._claims.holders(Holder):
             if holder.table is self._claims.ones and holder.tenure is not None:
                 holder.lost(holder.tenure)
@@ -203,10 +203,10 @@ class Shared:
         patches.wrap(master.db, "stopService", self._stop_database)
 
     async def _listen(self) -> None:
-        """Subscribes for good, after the services have ended their subscriptions.
+        """Subscribes permanently, after the services have ended their subscriptions.
 
-        With WAMP, the end of a topic's last subscription also ends those that are just being made
-        (autobahn 26.10). A stopped loop ignores its messages.
+        With WAMP, ending a topic's last subscription also ends any that are being set up (autobahn
+        26.10). A stopped loop ignores its messages.
         """
         for callback, filter_ in (
             (self._claims.loop.wake, RELEASED),
@@ -305,13 +305,13 @@ class Shared:
         riders = {"riders": {"masters": self._membership.copy_last_active}}
         has_changed = await under(riders, set_state, masterid, active)
         if active and has_changed and self._was_active:
-            # A master without the plug-in has given this one up, and ended its builds.
+            # A master without the plug-in has declared this master dead and ended its builds.
             self._membership.exit()
         self._was_active = active
         return has_changed
 
     async def _master_stopped(self, name: str, masterid: int) -> None:
-        """Buildbot calls it for this master at the start, and at the stop after the last build."""
+        """Buildbot calls this for this master at startup, and at shutdown after the last build."""
         handing_over = self._handing_over if masterid == self._master.masterid else None
         if handing_over is None:
             await self._clean_up(name, masterid)

@@ -1,7 +1,7 @@
-"""What a scheduler has handled, as one small value. It has no clock and does no IO.
+"""A scheduler's progress, as one small value. Uses no clock and does no IO.
 
-Ids can commit out of order: change 8 may be visible while the transaction of change 7 still runs.
-So a cursor is the highest handled id together with the gaps below it.
+Ids can commit out of order: change 8 may be visible while the transaction of change 7 is still
+running. So a cursor is the highest handled id together with the gaps below it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 GAP_S = 3600
 """How long a missing id may still commit, in seconds. Most gaps are rolled-back transactions."""
 GAPS_MAX = 500
-"""Of one cursor, so that a ledger fits into a row. The oldest gaps are dropped."""
+"""The maximum number of gaps per cursor, so that a ledger fits in a row. The oldest are dropped."""
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,7 @@ class Cursor:
 
     top: int
     gaps: tuple[tuple[int, int, int], ...] = ()
-    """The first id, the last id, and the time when it was noticed; in ascending order."""
+    """Each gap's first id, last id and time of detection, in ascending order."""
 
     @property
     def floor(self) -> int:
@@ -34,7 +34,7 @@ class Cursor:
         return self.gaps[0][0] - 1 if self.gaps else self.top
 
     def open(self, ids: Sequence[int]) -> list[int]:
-        """Returns those of the ascending ids that are not handled."""
+        """Returns the unhandled ids from an ascending list."""
         found: list[int] = []
         for first, last, _ in self.gaps:
             found += ids[bisect.bisect_left(ids, first) : bisect.bisect_right(ids, last)]
@@ -89,7 +89,7 @@ class Ledger:
         return replace(self, cursors={**self.cursors, table: cursor})
 
     def skipped(self, table: str, id_: int) -> Ledger:
-        """Returns the ledger in which all ids up to this one count as handled."""
+        """Returns a ledger in which all ids up to this one count as handled."""
         made = {key: made for key, made in self.made.items() if not key.startswith(f"{table}/")}
         return replace(self, made=made).moved(table, Cursor(max(id_, self.cursors[table].top)))
 

@@ -1,4 +1,4 @@
-"""Everything that a master on a shared database has in the cluster. New settings replace it."""
+"""The cluster-side state of a master on a shared database. Replaced when the settings change."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class _Lease(Ownership):
-    """A lease without claims: they are in the database."""
+    """A lease without claims. In this layout, claims are in the database."""
 
     def __init__(self, cluster: SharedCluster) -> None:
         super().__init__(cluster, self)
@@ -94,11 +94,11 @@ class Link:
         try:
             return await self._cluster.live_leases()
         except HoldfastError:
-            # The lease reports a cluster that is away.
+            # The lease code reports cluster outages.
             return None
 
     async def describe(self, status: dict[str, Any]) -> None:
-        """Stores what operators see of this master, if it has changed."""
+        """Stores this master's description for operators, if it has changed."""
         described = (self.lease_id, status)
         if self.lease_id is not None and described != self._described:
             try:
@@ -108,6 +108,6 @@ class Link:
                 note(f"this master's status is not stored yet: {error}")
 
     async def forget(self, masterid: int) -> None:
-        """Deletes the last messages of a master that has gone."""
+        """Deletes the last messages of a departed master."""
         if self._bus is not None:
             await self._bus.forget(masterid)

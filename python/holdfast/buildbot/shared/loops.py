@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine
 
 SWEEP_S = 2.0
-"""How often the database is read in place of a lost message, in seconds."""
+"""How often the database is read to make up for lost messages, in seconds."""
 
 
 def spawn(work: Coroutine[Any, Any, Any], doing: str) -> defer.Deferred[Any]:
@@ -24,13 +24,13 @@ def spawn(work: Coroutine[Any, Any, Any], doing: str) -> defer.Deferred[Any]:
 
 
 class Loop:
-    """Runs rounds of work, one at a time: regularly, and soon after each :meth:`wake`.
+    """Runs rounds of work one at a time: periodically, and soon after each :meth:`wake`.
 
     Args:
         reactor: the reactor.
-        doing: what a round does, for the log. A round that fails does not end the loop.
-        run: one round.
-        period: from the end of a round to the next one, in seconds. None: only when woken.
+        doing: describes a round, for the log. A failed round does not end the loop.
+        run: runs one round.
+        period: the time between rounds, in seconds. None: run only when woken.
     """
 
     def __init__(
@@ -50,12 +50,12 @@ class Loop:
         self._round = defer.DeferredLock()
 
     def start(self) -> None:
-        """Starts with a round."""
+        """Starts the loop and runs a first round."""
         self._is_on = True
         self.wake()
 
     def wake(self, *_message: Any) -> None:
-        """Asks for a round that begins after this call. Can be a consumer of messages."""
+        """Requests a round that begins after this call. Usable as a message consumer."""
         self._is_woken = True
         if not self._round.locked:
             self._schedule(0)

@@ -93,11 +93,11 @@ class Membership:
 
     @property
     def idle_s(self) -> float:
-        """How long a transaction may be idle: until an heir may need its rows."""
+        """How long a transaction may be idle. After that, an heir may need its rows."""
         return max(1.0, self._me.lease_s)
 
     def configure(self, settings: ClusterSettings) -> None:
-        """Sets what the next beat tells the others."""
+        """Stores the settings that the next beat publishes to other masters."""
         self._me = replace(
             self._me,
             name=settings.master_name or self._master.name,
@@ -106,25 +106,25 @@ class Membership:
         )
 
     def join(self, conn: sa.Connection) -> None:
-        """Writes this master's rows. That ends its earlier epoch, and the work of an heir."""
+        """Writes this master's rows, which ends its previous epoch and any heir's work."""
         self._members.put(conn, str(self.masterid), self._me.text)
         self._fences.clear(conn, f"{self.masterid}/")
         self._fences.add(conn, dict.fromkeys(self.fences, "0"))
         self.copy_last_active(conn)
 
     def leave(self, conn: sa.Connection) -> None:
-        """Deletes this master's rows, unless they are those of a later epoch."""
+        """Deletes this master's rows, unless they belong to a later epoch."""
         self._has_left = True
         text = self._members.get(conn, str(self.masterid), lock=True)
         if text is not None and json.loads(text)["epoch"] == self.epoch:
             self.remove(conn, self.masterid, text)
 
     def close(self) -> None:
-        """Closes the idle connections for beats. A later beat opens another."""
+        """Closes the idle beat connections. The next beat opens a new one."""
         self._engine.dispose()
 
     def copy_last_active(self, conn: sa.Connection, _result: Any = None) -> None:
-        """Notes this master's current ``last_active`` as its own work."""
+        """Records that this master wrote its current ``last_active`` itself."""
         masters = self._master.db.model.masters
         at = conn.scalar(sa.select(masters.c.last_active).where(masters.c.id == self.masterid))
         self._members.put(conn, f"{self.masterid}{_ACTIVE}", str(at))
@@ -159,7 +159,7 @@ class Membership:
         return {int(name) for name in self._members.all(conn) if name.isdigit()}
 
     def is_unchanged(self, conn: sa.Connection, masterid: int, text: str) -> bool:
-        """Whether a member row has this text. If so, it keeps it until the transaction ends."""
+        """Whether a member row has this text. If so, it is locked until the transaction ends."""
         return self._members.get(conn, str(masterid), lock=True) == text
 
     def inherit(self, conn: sa.Connection, seen: Sighting) -> str | None:
@@ -194,7 +194,7 @@ class Membership:
         return token
 
     def exit(self) -> NoReturn:
-        """Ends the process at once, from any thread. An orderly stop would write."""
+        """Exits at once, from any thread. An orderly stop would write to the database."""
         note(
             "another master has taken over this master's builds, or has started under its name: "
             f"exiting with code {EXIT_TAKEN_OVER}. Start it again"

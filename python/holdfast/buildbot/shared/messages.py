@@ -49,7 +49,7 @@ def install(
 
 
 async def resubscribe_reporters(master: BuildMaster) -> None:
-    """Lets the running reporters subscribe again, after the plug-in was added or removed."""
+    """Resubscribes the running reporters after the plug-in was added or removed."""
     for reporter in master.service_manager:
         if isinstance(reporter, ReporterBase):
             for filter_, consumer in list(reporter._event_consumers.items()):

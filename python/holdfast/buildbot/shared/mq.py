@@ -21,7 +21,7 @@ class HoldfastMQ(SimpleMQ):
 
     def produce(self, routingKey: tuple[str, ...], data: Any) -> None:  # noqa: N803
         """Publishes a message."""
-        # First, because local consumers may change the message, and produce others.
+        # Send first, because local consumers may change the message or produce others.
         if self.bus is not None:
             self.bus.send(routingKey, data)
         self.deliver(routingKey, data)
@@ -30,7 +30,7 @@ class HoldfastMQ(SimpleMQ):
         """Calls this master's consumers."""
         if self.debug:
             note(f"message {key}: {data!r}")
-        # A copy: a consumer that ends its subscription would make the loop skip the next one.
+        # Iterate over a copy: a consumer that unsubscribes would make the loop skip the next one.
         for consumer in list(self.qrefs):
             if tuplematch.matchTuple(key, consumer.filter):
                 self.invokeQref(consumer, key, data)

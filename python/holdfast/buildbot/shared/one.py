@@ -14,8 +14,9 @@ CLASS_NAME = "holdfast.buildbot.One"
 class HoldfastOne(ClusteredBuildbotService):
     """Runs a service of ``c['services']``, such as an IRC bot, on one master at a time.
 
-    It needs ``util.Holdfast(…, database='shared')``. Masters match the service by its name. It is
-    started when this master gets it, and stopped when this master loses it; that may happen again.
+    Requires ``util.Holdfast(…, database='shared')``. Masters match the service by name. The service
+    starts when this master claims it and stops when this master loses it, which may happen
+    repeatedly.
     """
 
     def checkConfig(self, service: BuildbotService) -> None:  # noqa: N802
@@ -49,7 +50,7 @@ class HoldfastOne(ClusteredBuildbotService):
         return found
 
     def _claimService(self) -> bool:  # noqa: N802
-        # The plug-in replaces this method for as long as it runs.
+        # The plug-in replaces this method while it is running.
         return False
 
     async def _start(self) -> None:

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 STILL_MIN_S = 1.0
 WITHOUT_CLUSTER_S = 600.0
-"""After this time without a beat, a master is silent even if the cluster cannot be asked. Buildbot
-itself gives a master up after ten minutes."""
+"""After this time without a beat, a master is silent even if the cluster is unreachable. Buildbot
+itself expires a master after ten minutes."""
 
 
 @dataclass
@@ -30,12 +30,12 @@ class Peer:
     silent_s: float | None = None
     """How long it has been silent; None if it is not."""
     has_claims: bool = True
-    """False once its claims were freed in this silence."""
+    """False once its claims have been freed during this silence."""
 
     @property
     def is_suspect(self) -> bool:
-        """Whether only its lease could still show that it lives."""
-        # Four beats are missing, and its lease may end at any moment.
+        """Whether only its lease could still show that it is alive."""
+        # It has missed four beats, and its lease may end at any moment.
         limit = max(STILL_MIN_S, self.seen.member.lease_s * 2 / 3)
         return self.silent_s is None and self.still_s >= limit
 
@@ -47,7 +47,7 @@ class Peers:
         self.by_id: dict[int, Peer] = {}
 
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
-        """Takes in a look at the database. After a failed one (None), all times start again."""
+        """Records the result of a database read. A failed read (None) resets all timers."""
         before, self.by_id = self.by_id, {}
         for seen in others or ():
             peer = before.get(seen.member.masterid)
@@ -60,11 +60,11 @@ class Peers:
             self.by_id[seen.member.masterid] = peer
 
     def suspects(self) -> list[Peer]:
-        """Returns the peers about which the cluster must be asked."""
+        """Returns the peers whose leases must be checked in the cluster."""
         return [peer for peer in self.by_id.values() if peer.is_suspect]
 
     def judge(self, suspects: list[Peer], leases: Collection[int] | None) -> None:
-        """Takes in the ids of the live leases, or None if the cluster did not answer."""
+        """Records the ids of the live leases, or None if the cluster did not answer."""
         for peer in suspects:
             if leases is None:
                 is_silent = peer.still_s >= WITHOUT_CLUSTER_S
@@ -83,7 +83,7 @@ class Peers:
         member = peer.seen.member
         if member.epoch is not None:
             return peer.silent_s is not None and peer.silent_s >= member.build_grace_s
-        # A take-over has begun. It is due again if the heir is gone, or is this master.
+        # A take-over has begun. It is due again if the heir is gone or is this master.
         return not any(
             other.seen.member.epoch == member.heir and other.silent_s is None
             for other in self.by_id.values()

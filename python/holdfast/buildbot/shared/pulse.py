@@ -1,4 +1,4 @@
-"""This master's beats in the database, and the alarm when they no longer arrive."""
+"""Writes this master's beats to the database, and reports when they fail."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ T = TypeVar("T")
 BEATS_PER_LEASE = 6
 PERIOD_MAX_S = 2.0
 BEATS_MAX = 10
-"""Of beats that wait for the database at once. Each takes a thread and a connection."""
+"""The maximum number of beats in flight. Each takes a thread and a connection."""
 
 
 class Listener(Protocol):
-    """Is told what the beats find."""
+    """Is notified of the results of beats."""
 
     def lease_id(self) -> int | None:
         """Returns the id of this master's lease, if it is live."""
 
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
-        """Gets the other members and the time since the last call, or None after a failed beat."""
+        """Receives the other members and the time since the last call; None if the beat failed."""
 
     def database_changed(self, is_answering: bool) -> None:
-        """The database has not answered for as long as a lease, or it answers again."""
+        """The database has been silent for a full lease period, or is answering again."""
 
 
 class Pulse:
-    """Beats regularly.
+    """Writes beats periodically.
 
     Time is counted in periods, not read from a clock: a master that was suspended must not conclude
     that the database or another master was silent meanwhile.
@@ -61,7 +61,7 @@ class Pulse:
         self._has_failed = False
 
     def start(self, lease_s: float) -> None:
-        """Starts to beat, or adapts to another lease."""
+        """Starts beating, or adapts to a new lease duration."""
         self._lease_s = max(lease_s, 1.0)
         self._period = self._loop.period = min(self._lease_s / BEATS_PER_LEASE, PERIOD_MAX_S)
         self._loop.start()
@@ -109,7 +109,7 @@ class Pulse:
         self._unanswered_s = 0.0
         if not self._is_answering:
             self._is_answering = True
-            # The others may have had the same trouble.
+            # The other masters may have had the same problem.
             self._listener.sighted(None, 0.0)
             self._listener.database_changed(True)
         self._listener.sighted(result, self._period)

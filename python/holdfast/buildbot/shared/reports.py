@@ -1,9 +1,9 @@
 """Delivers each queued event (:mod:`.events`) to a reporter on one master.
 
-Reporters of one name on several masters count as one reporter. A row names the master that will
-report it. If that master is silent, or the row names no master, another one with the reporter takes
-the row. The row is deleted when the reporter has finished, so only a report that was in flight when
-its master died is repeated.
+Reporters with the same name on several masters count as one. A row names the master that will
+report it. If that master is silent, or the row names no master, another master with that reporter
+takes the row. The row is deleted when the reporter has finished, so a report is repeated only if it
+was in flight when its master died.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.wants import Wants
 
 IN_FLIGHT_MAX = 50
-"""Reports that one reporter sends at once. One that hangs does not hold up the others."""
+"""The maximum number of reports in flight per reporter. A hung report does not block others."""
 PAGE = 500
 """Rows of one reporter that are read in one sweep."""
 SECOND_S = 4.0
@@ -46,7 +46,7 @@ class _Row(NamedTuple):
 
 
 def reporter_of(callback: Callable[..., Any]) -> ReporterBase | None:
-    """Returns the reporter whose events a consumer receives, if it is one."""
+    """Returns the reporter that a consumer belongs to, if any."""
     owner = getattr(callback, "__self__", None)
     return owner if isinstance(owner, ReporterBase) and callback == owner._got_event else None
 
@@ -62,7 +62,8 @@ class Reports:
         self._peers = peers
         self._wants = wants
         self._subscriptions: dict[int, list[Subscription]] = {}
-        """By the object of the reporter. One that was removed stays, to free its rows."""
+        """Keyed by the reporter's object. A removed reporter is kept, so that its rows are
+        freed."""
         self._in_flight: dict[int, set[str]] = {}
         self._free_since: dict[_Row, float] = {}
         self._is_idle = False
@@ -82,7 +83,7 @@ class Reports:
         )
 
     def start(self) -> None:
-        """Starts to deliver, also the rows of this master's last run."""
+        """Starts delivering, including the rows from this master's last run."""
         last = self._wants.by_master.get(self._master.masterid, Wanted())
         for objectid, _ in last.reporters:
             self._subscriptions.setdefault(objectid, [])
@@ -99,14 +100,14 @@ class Reports:
         return subscription
 
     def can_report(self, objectid: int, key: batches.Key, message: Any) -> bool:
-        """Whether this master has a reporter for an event, and what that reporter needs."""
+        """Whether this master has a reporter for an event, and everything that reporter needs."""
         if self._callback(objectid, key) is None:
             return False
         builderid, botmaster = _needed_builder(key, message), self._master.botmaster
         return builderid is None or bool(botmaster.builders and botmaster.getBuilderById(builderid))
 
     async def drain(self, seconds: float) -> None:
-        """Delivers what waits, for at most so long. The rest is left to other masters."""
+        """Delivers queued events for a limited time, and leaves the rest to other masters."""
         reactor = self._master.reactor
         await self.loop.stop()
         until = reactor.seconds() + seconds
@@ -165,14 +166,14 @@ class Reports:
         if holder != me and not (is_free and await self._has_waited(row, report, members)):
             return
         message = await self._message(key, report["message"], is_late=holder not in (me, None))
-        # Also checks that a row is still this master's, which may have been suspended.
+        # Also checks that this master still owns the row, in case it was suspended.
         mine = row._replace(text=batches.encode({**report, "master": me}))
         if await self._swap(row, mine.text):
             self._in_flight[row.objectid].add(row.name)
             spawn(self._report(mine, key, message), f"reporting {key}")
 
     async def _has_waited(self, row: _Row, report: Any, members: set[int]) -> bool:
-        """Whether this master is the preferred one for a free row, or has waited for that one."""
+        """Whether this master is preferred for a free row, or has waited for the preferred one."""
         me, now = self._master.masterid, time.monotonic()
         if now >= self._free_since.setdefault(row, now) + SECOND_S:
             return True
@@ -189,7 +190,7 @@ class Reports:
         return bool(me == min(candidates))
 
     async def _message(self, key: batches.Key, stored: Any, *, is_late: bool) -> Any:
-        """Returns the message of an event, or None if it is no longer worth a report."""
+        """Returns the message of an event, or None if it is no longer worth reporting."""
         get = self._master.data.get
         if stored is None:
             message = await get(key[:-1])

@@ -35,7 +35,7 @@ class Rows:
         return cls(master.db, await master.db.state.getObjectId(name, class_name))
 
     def get(self, conn: sa.Connection, name: str, *, lock: bool = False) -> str | None:
-        """Returns a text. With ``lock``, it cannot change until the transaction ends."""
+        """Returns a row's text. With ``lock``, it cannot change until the transaction ends."""
         query = sa.select(self._table.c.value_json).where(self._mine, self._table.c.name == name)
         found: str | None = conn.scalar(query.with_for_update(read=True) if lock else query)
         return found
@@ -62,7 +62,7 @@ class Rows:
         conn.execute(self._table.insert(), rows)
 
     def swap(self, conn: sa.Connection, name: str, old: str, new: str | None) -> bool:
-        """Replaces a row, or deletes it, if its text is ``old``. Returns whether it was."""
+        """Replaces or deletes a row if its text is ``old``. Returns whether it matched."""
         table = self._table
         statement = table.delete() if new is None else table.update().values(value_json=new)
         wanted = (self._mine, table.c.name == name, table.c.value_json == old)

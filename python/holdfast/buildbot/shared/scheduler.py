@@ -1,8 +1,9 @@
 """Holds a scheduler, and feeds it each change exactly once.
 
-The scheduler subscribes to new changes as always. The subscription is fed from the table, oldest
-first, and its :mod:`.ledger` says where to continue. The same holds for the buildsets that a
-``Dependent`` follows. All of the scheduler's work runs as jobs (:mod:`.scheduling`), one at a time.
+The scheduler subscribes to new changes as usual. The subscription is fed from the table, oldest
+first, and the scheduler's :mod:`.ledger` records where to continue. The same applies to the
+buildsets that a ``Dependent`` follows. All of the scheduler's work runs as jobs
+(:mod:`.scheduling`), one at a time.
 """
 
 from __future__ import annotations
@@ -47,13 +48,13 @@ _COMPLETE = ("buildsets", None, "complete")
 
 
 def is_scheduling(service: Any) -> bool:
-    """Whether a scheduler works under a claim. The others are called on any master."""
+    """Whether a scheduler runs under a claim. Other schedulers can be called on any master."""
     is_triggered = ITriggerableScheduler.providedBy(service) and not isinstance(service, Timed)
     return not (is_triggered or isinstance(service, ForceScheduler))
 
 
 class Subscription:
-    """Stands for a subscription to Buildbot's message queue."""
+    """Replaces a subscription to Buildbot's message queue."""
 
     def __init__(self, callback: Call, filter_: tuple[str | None, ...]) -> None:
         self.callback: Call | None = callback
@@ -70,9 +71,9 @@ class Scheduler(Holder):
     Args:
         master: the master.
         service: the scheduler.
-        table: has its claim.
-        feed: has its ledger and its changes.
-        look: asks for a call of :meth:`offer`.
+        table: stores its claim.
+        feed: provides its ledger and its changes.
+        look: requests a call to :meth:`offer`.
     """
 
     def __init__(
@@ -99,7 +100,7 @@ class Scheduler(Holder):
         self.turn = defer.DeferredLock()
         """Held while a job runs."""
         self.is_enabled = True
-        """What the database said last; a user can disable a scheduler on any master."""
+        """The last value read from the database. A user can disable a scheduler on any master."""
         self._loop = Loop(master.reactor, f"feeding {service.name!r}", self._round, None)
 
     @property
@@ -128,13 +129,13 @@ class Scheduler(Holder):
             wrap(service, "_actuate", Timers(self).timed)
 
     async def hand_back(self) -> None:
-        """Handles the newest changes first: Buildbot will not look for them."""
+        """Handles the newest changes first, because Buildbot will not look for them."""
         async with self.turn:
             await self.catch_up()
         await super().hand_back()
 
     def deactivated(self) -> None:
-        """Makes the scheduler forget what the next owner may change."""
+        """Clears the scheduler's cached state, which the next owner may change."""
         service = self.service
         self._loop.stop()
         self._subscriptions = []
@@ -156,19 +157,19 @@ class Scheduler(Holder):
         return self._subscriptions[-1]
 
     def offer(self, listings: Mapping[str, Listing], is_enabled: bool) -> None:
-        """Takes in what the database has now."""
+        """Receives the current listings from the database."""
         self._listings, self.is_enabled = listings, is_enabled
         self._loop.wake()
 
     async def catch_up(self) -> None:
-        """Handles all changes that the database has now. The caller has the :attr:`turn`."""
+        """Handles all changes now in the database. The caller holds the :attr:`turn`."""
         if self.is_ready:
             await self._handle(await self.feed.list([self.ledger]))
 
     async def work(
         self, key: str | None, function: Call, done: Callable[[Ledger], Ledger] | None = None
     ) -> Any:
-        """Runs a function as a job, and stores its state. The caller has the :attr:`turn`.
+        """Runs a function as a job, and stores its state. The caller holds the :attr:`turn`.
 
         ``done`` marks the job's subject as handled.
         """
@@ -224,7 +225,8 @@ class Scheduler(Holder):
     async def _handle_table(self, table: str, listing: Listing) -> None:
         filter_ = (table, None, "new")
         if not self._callbacks(filter_):
-            # It is disabled, or needs none. During a reconfiguration it may subscribe again.
+            # The scheduler is disabled or needs no changes. It may resubscribe during a
+            # reconfiguration.
             if listing.ids and self._is_activated and not self.master.initLock.locked:
                 self.ledger = self.ledger.skipped(table, listing.ids[-1])
             return
@@ -244,7 +246,7 @@ class Scheduler(Holder):
         id_: int,
         done: Callable[[Ledger], Ledger] | None,
     ) -> bool:
-        """Runs the subscribers as one job; returns False if it must be tried again."""
+        """Runs the subscribers as one job; returns False if it must be retried."""
 
         async def call() -> None:
             for callback in callbacks:
@@ -319,7 +321,7 @@ class Scheduler(Holder):
     def _start_consuming(self, start: Call, *args: Any, **kwargs: Any) -> Any:
         if self.tenure is None:
             return start(*args, **kwargs)
-        # Also called by a reconfiguration. A job that is over only names the scheduler.
+        # A reconfiguration also calls this. A finished job only identifies the scheduler.
         job = Scheduling(self, self.tenure, None)
         job.is_over = True
         return job.run(start, *args, **kwargs)

@@ -1,11 +1,11 @@
-"""The job of a scheduler: each of its buildsets is recorded in the transaction that adds it.
+"""A scheduler's job, which records each buildset in the transaction that adds it.
 
-A job that handles a change has a *key*. If its master dies, the next one runs the job again, and
-the buildsets that the ledger has under this key are not added a second time. So a subclass may add
-several buildsets for one change.
+A job that handles a change has a *key*. If its master dies, the next master runs the job again and
+skips the buildsets that the ledger lists under that key. So a subclass may add several buildsets
+for one change.
 
-The job of a timer has no key. Its buildset's transaction removes the reason to run it again: it
-stores the time of the last build, and deletes the changes that the scheduler had collected.
+A timer's job has no key. The transaction that adds its buildset removes the reason to run it again:
+it stores the time of the last build, and deletes the changes that the scheduler had collected.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class Scheduling(Job):
         return self._scheduler.subscribe(callback, filter_)
 
     async def add_buildset(self, add: Call, *args: Any, **buildset: Any) -> Any:
-        """Adds a buildset, unless an earlier run of this job has."""
+        """Adds a buildset, unless an earlier run of this job added it."""
         sources = _hash(buildset.get("sourcestamps"))
         for made in self._repeated:
             if made[0] == sources:
@@ -94,7 +94,7 @@ class Scheduling(Job):
         return bsid, brids
 
     async def get_classified(self, get: Call, *args: Any, **kwargs: Any) -> Any:
-        """Notes which collected changes the job has read."""
+        """Records which collected changes the job has read."""
         found = await get(*args, **kwargs)
         self._classified = {*(self._classified or ()), *found}
         return found
@@ -102,9 +102,9 @@ class Scheduling(Job):
     async def flush_classified(
         self, flush: Call, schedulerid: int, less_than: int | None = None
     ) -> None:
-        """Deletes only changes that the job has read.
+        """Deletes only the changes that the job has read.
 
-        Buildbot deletes all lower ids, also those of other branches and those that came late.
+        Buildbot deletes all lower ids, including changes on other branches and late arrivals.
         """
         if less_than is None or self._classified is None or schedulerid != self.tenure.serviceid:
             await flush(schedulerid, less_than)
@@ -113,14 +113,14 @@ class Scheduling(Job):
             await self.master.db.pool.do_with_transaction(self._forget, ids)
 
     async def get_state(self, get: Call, objectid: int, name: str, *args: Any, **kw: Any) -> Any:
-        """Notes which trigger the job has read."""
+        """Records which trigger the job has read."""
         value = await super().get_state(get, objectid, name, *args, **kw)
         if name == LAST_TRIGGER:
             self._triggers.setdefault((objectid, name), json.dumps(value))
         return value
 
     def store(self, conn: sa.Connection, held: Held) -> None:
-        """Writes held state, but keeps a trigger that has arrived since the job read the last."""
+        """Writes held state, but keeps a trigger that is newer than the one the job read."""
         for (objectid, name), before in self._triggers.items():
             if (objectid, name) in held:
                 Rows(self.master.db, objectid).swap(conn, name, before, held[objectid, name])

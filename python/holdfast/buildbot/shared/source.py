@@ -1,11 +1,11 @@
 """Holds a change source, so that each change that it polls is added exactly once.
 
-A poll is a job: its progress is stored when it has ended. If the master dies before that, the next
-owner finds the same changes again. So each change is marked in the transaction that adds it, the
-next owner skips one change for each mark, and the marks are deleted together with the progress.
+A poll is a job: its progress is stored when it ends. If the master dies before that, the next owner
+finds the same changes again. So each change is marked in the transaction that adds it, the next
+owner skips one change per mark, and the marks are deleted when the progress is stored.
 
-Gerrit's events reach the next owner, too, so each one is handled as such a job. Other sources that
-listen, such as ``PBChangeSource``, get a change only once: they add it outside of any job.
+Gerrit's events also reach the next owner, so each event is handled as such a job. Other listening
+sources, such as ``PBChangeSource``, receive a change only once, and add it outside any job.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class _Poll(Job):
         try:
             return await under({"riders": {"changes": mark}}, add, *args, **change)
         except Withheld as error:
-            # Pollers catch it, and would store that they have seen the change.
+            # Pollers catch the error, and would record the change as seen.
             self._withheld = error
             source.lost(self.tenure)
             raise
@@ -86,7 +86,7 @@ class _Poll(Job):
         await super().set_state(set_, objectid, name, value)
 
     async def end(self) -> None:
-        """Stores the progress. The marks go with it if it covers their changes."""
+        """Stores the progress, and deletes the marks if it covers their changes."""
         if self._withheld is not None:
             raise self._withheld
         source = self._source
@@ -145,7 +145,7 @@ class Source(Holder):
         self._listening.undo()
 
     async def hand_over(self) -> None:
-        """Waits for a running poll until that is overdue, and then cancels it."""
+        """Waits for a running poll, and cancels it once it is overdue."""
         for running in self._running:
             running.cancel_after(self._link().poll_times.limit)
         await super().hand_over()
@@ -168,7 +168,7 @@ class Source(Holder):
         super()._let_go()
 
     async def _reconfigure(self, reconfigure: Call, sibling: Any) -> None:
-        # It must not wait for a step down, which may wait for a poll that hangs.
+        # This must not wait for a step-down, which may be waiting for a hung poll.
         await defer.maybeDeferred(reconfigure, sibling)
 
     async def _claim(self) -> bool:

@@ -1,8 +1,8 @@
-"""Takes over from silent masters: their claims at once, their builds after their grace.
+"""Takes over from silent masters: their claims at once, their builds after the grace period.
 
-Every master tries. A member row names the one heir that may clean up, and each write of that heir
-checks the row. So the master's own next start, or the next heir, can take the work away at any
-point and begin again.
+Every master tries. A member row names the one heir that may clean up, and each write by that heir
+checks the row. So the restarted master, or the next heir, can take the work over at any point and
+start again.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 PERIOD_S = 0.2
 """How often the cluster is asked about a suspect, in seconds."""
 EXPIRY_S = 600
-"""After this time without a heartbeat, Buildbot gives up a master without the plug-in."""
+"""After this time without a heartbeat, Buildbot expires a master without the plug-in."""
 TAKEN_OVER = ("holdfast", "builds", "taken")
-"""The message that tells a master that its epoch has ended, in case it has lost the database."""
+"""The message that tells a master its epoch has ended, in case it cannot reach the database."""
 
 
 class Superseded(Withheld):
@@ -54,14 +54,14 @@ class Takeovers:
         self._link = link
         self.loop = Loop(master.reactor, "watching the other masters", self._round, PERIOD_S)
         self._busy: set[int] = set()
-        """The masters from which this one is taking over."""
+        """The masters that this master is currently taking over from."""
         self.last: dict[str, Any] | None = None
         """This master's last take-over, for operators."""
 
     async def expire(self, forceHouseKeeping: bool = False) -> None:  # noqa: ARG002, N803
-        """Replaces Buildbot's ``expireMasters``, for masters without the plug-in only.
+        """Replaces Buildbot's ``expireMasters``, and expires only masters without the plug-in.
 
-        Buildbot would also give up living members after an outage of the database.
+        Buildbot would also expire live members after a database outage.
         """
         db = self._master.db
         members = await db.pool.do(self._membership.ids)
@@ -96,7 +96,7 @@ class Takeovers:
         except Superseded:
             note(f"{seen.member.name} is back, or another master takes over from it")
         finally:
-            # Until the next beat, the row would look as it did.
+            # The row would look unchanged until the next beat.
             self._master.reactor.callLater(1.0, self._busy.discard, masterid)
 
     async def _take_claims(self, seen: Sighting) -> None:

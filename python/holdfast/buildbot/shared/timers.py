@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class _Fired:
-    """Stands for a timer that has fired and waits for its turn. Buildbot may still cancel it."""
+    """A timer that has fired and is waiting for its turn. Buildbot may still cancel it."""
 
     is_cancelled = False
 
@@ -39,7 +39,7 @@ class Timers:
             await self._run(fired, lambda: fire(timer_name))
 
     async def timed(self, actuate: Call) -> None:
-        """``_actuate``: the time of a ``Nightly`` or ``Periodic`` has come."""
+        """``_actuate``: a ``Nightly`` or ``Periodic`` is due."""
 
         async def build() -> None:
             if isinstance(self._service, NightlyTriggerable):
@@ -60,7 +60,7 @@ class Timers:
                 note(f"the timer of {self._service.name!r} is left to the next owner: {error}")
 
     async def _read_trigger(self) -> None:
-        """Buildbot reads it only at the activation, but a build on any master may have set it."""
+        """Buildbot reads the trigger only on activation, but any master's build may have set it."""
         stored = await self._service.getState(LAST_TRIGGER, None)
         if not stored:
             self._service._lastTrigger = None

@@ -1,4 +1,4 @@
-"""Runs Buildbot's database calls behind the master's fence, and repeats those that were cut off.
+"""Fences Buildbot's database calls, and retries those that were interrupted.
 
 The first write of each transaction is preceded by a write to one of the master's fence rows. That
 write does three things:
@@ -41,7 +41,7 @@ PATIENCE_S = 86_400.0
 PAUSE_MAX_S = 0.5
 """The longest pause between two attempts, in seconds."""
 DOUBLINGS_MAX = 6
-"""How often a call's idle limit doubles. A slow master must get its writes through in the end."""
+"""How many times a call's idle limit may double, so that a slow master's writes succeed."""
 
 
 class Withheld(Exception):
@@ -54,7 +54,7 @@ class DatabaseAway(Withheld):
 
 @dataclass(frozen=True)
 class Terms:
-    """What the transactions of the running code do in addition. The functions run in a thread."""
+    """Extra work for the transactions of the running code. The functions run in a thread."""
 
     guard: Callable[[sa.Connection], None] | None = None
     """Runs before the first write, and refuses it by raising :class:`Withheld`."""
@@ -105,11 +105,11 @@ class Transactions:
         return result
 
     def hurry(self, seconds: float) -> None:
-        """Lets calls fail once the database has been away for so many seconds from now on."""
+        """Makes calls fail once the database has been down for this many seconds from now."""
         self._patience_s, self._answered_at = seconds, time.monotonic()
 
     async def settled(self) -> None:
-        """Waits until no call runs. Calls that begin afterwards would wait for good."""
+        """Waits until no call is running. Calls that begin afterwards would wait forever."""
         for _ in self.membership.fences:
             await self._pool.do_with_engine(lambda _engine: self._fences.get())
 
@@ -120,7 +120,7 @@ class Transactions:
             try:
                 result = attempt()
             except sa.exc.DBAPIError as error:
-                # An error without a statement is one of connecting.
+                # An error without a statement is a connection error.
                 is_connecting = isinstance(error, sa.exc.OperationalError) and not error.statement
                 if not (is_connecting or dialects.is_transient(error)):
                     raise

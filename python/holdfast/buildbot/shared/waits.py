@@ -1,4 +1,4 @@
-"""Finds in the database what builds wait for, in case its message was lost."""
+"""Polls the database for the events that builds wait for, in case a message was lost."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
 THOROUGH = 5
-"""Every so many sweeps also look at old build requests, and at unfinished buildsets."""
+"""Every nth sweep also checks old build requests and unfinished buildsets."""
 RECHECK_MAX_S = 30.0
 """The longest pause between two checks of one waiter, in seconds."""
 BUILDSET_AGE_MAX_S = 7 * 86_400
-"""An older buildset is left as it is: a site may have many from before the plug-in."""
+"""Older buildsets are left alone, because a site may have many from before the plug-in."""
 
 
 class Waits:
@@ -53,7 +53,7 @@ class Waits:
         self._sweeps += 1
         is_thorough = self._sweeps % THOROUGH == 0
         await self._finish_triggers()
-        # Buildbot looks at all requests itself when it has applied a configuration.
+        # Buildbot checks all requests itself after it applies a configuration.
         if self._master.botmaster.builders and not self._master.initLock.locked:
             await self._start_requests(is_thorough)
         if is_thorough:
@@ -90,7 +90,7 @@ class Waits:
             await botmaster.brd.maybeStartBuildsOn(names)
 
     async def _complete_buildsets(self) -> None:
-        """Completes buildsets whose master has died after it completed their last request."""
+        """Completes buildsets whose master died right after completing their last request."""
         model = self._master.db.model
         buildsets, requests = model.buildsets.c, model.buildrequests.c
         query = sa.select(buildsets.id).where(

@@ -1,7 +1,7 @@
-"""Which schedulers, change sources and reporters each master has configured.
+"""Records which schedulers, change sources and reporters each master has configured.
 
 A master's row outlives its process, so that changes and reports wait for a master that is down.
-Bookkeeping that no row wants is deleted.
+Bookkeeping that no row refers to is deleted.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 Filter = tuple[Optional[str], ...]
 
 CHANGED = ("holdfast", "wants", "changed")
-"""The message that a master has written its row."""
+"""The message announcing that a master has written its row."""
 REPORTS_CLASS = "holdfast.buildbot.Reports"
-"""Class of the objects that have the waiting reports. They have the names of the reporters."""
+"""Class of the objects that hold queued reports. They are named after the reporters."""
 KEPT_S = 30 * 86_400
-"""How long the row of a master that does not run is kept, in seconds."""
+"""How long the row of a stopped master is kept, in seconds."""
 RENEWAL_S = 3600
 
 
@@ -84,7 +84,7 @@ class Wants:
         self._written = Wanted()
         self._texts: dict[str, str] = {}
         self._dropped: Wanted | None = None
-        """What the configurations since the last pruning have removed; None if there was none."""
+        """The entries removed since the last pruning; None if no configuration was applied."""
         self.loop = Loop(master.reactor, "reading the other masters' reporters", self.exchange)
 
     async def load(self) -> None:
@@ -156,12 +156,12 @@ class Wants:
             Rows(db, objectid).clear(conn)
 
     def _prune_masters(self, conn: sa.Connection, dropped: Wanted) -> Wanted:
-        """Deletes old rows, and returns what the others want."""
+        """Deletes old rows, and returns what the other masters have configured."""
         texts, members = self._rows.all(conn), self._membership.ids(conn)
         wanted = Wanted()
         for masterid in members.intersection(map(int, texts)):
             wanted |= _parse(texts[str(masterid)])
-        # What the last running master has dropped is not kept for a spare or a retired one.
+        # If the last running master drops a service, it is not kept for a spare or retired master.
         dropped -= wanted
         for name, text in texts.items():
             one = _parse(text)

@@ -1,1 +1,1 @@
-"""Tests of the connectors, and of what moves their state."""
+"""Tests of the connectors, and of the tools that move their state."""

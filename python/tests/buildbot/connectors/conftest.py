@@ -1,4 +1,4 @@
-"""What all tests of the connectors find at hand."""
+"""Fixtures for all connector tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Buildbot's database connectors as a master has them, without the rest of the master."""
+"""Buildbot's database connectors, set up as in a master but without the rest of it."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from tests.support.scale import HANG
 
 
 class Reactor:
-    """Twisted's reactor, on a thread of its own: there can be one in a process, and only once."""
+    """Twisted's reactor, on a separate thread. A process can run only one, and only once."""
 
     _is_running = False
 
     @classmethod
     def start(cls) -> None:
-        """Starts it, unless it runs; it runs until the process ends."""
+        """Starts the reactor if necessary. It runs until the process exits."""
         if not cls._is_running:
             cls._is_running = True
             run = threading.Thread(target=real_reactor.run, args=(False,), daemon=True)
@@ -39,7 +39,7 @@ class Reactor:
 
     @staticmethod
     def wait(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Calls a function on the reactor's thread; the result of its Deferred, or its error."""
+        """Calls a function on the reactor's thread; returns its result or raises its error."""
 
         def call() -> Deferred[Any]:
             return maybeDeferred(function, *args, **kwargs).addTimeout(HANG, real_reactor)
@@ -48,7 +48,7 @@ class Reactor:
 
 
 class Master(MasterService):
-    """What the connectors want to know of a master."""
+    """The parts of a master that the connectors need."""
 
     def __init__(self, directory: Path, template: Path, name: str, reactor: Any) -> None:
         super().__init__()
@@ -68,7 +68,7 @@ class Master(MasterService):
 
 @pytest.fixture(scope="session")
 def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A database with all tables and no rows; they take a second to make, and a moment to copy."""
+    """An empty database with all tables. Creating them takes a second; copying is faster."""
     path = tmp_path_factory.mktemp("template") / "state.sqlite"
     engine = enginestrategy.create_engine(f"sqlite:///{path}", basedir=str(path.parent))
     Model.metadata.create_all(engine)

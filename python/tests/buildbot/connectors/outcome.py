@@ -1,4 +1,4 @@
-"""What became of a call, so that two can be compared."""
+"""The outcome of a call, in a form that can be compared."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 class Outcome:
     """The value or the exception of a call.
 
-    Equal are those with equal texts: so NaN is NaN, and 1 is not True.
+    Outcomes are compared by their text, so NaN equals NaN, and 1 does not equal True.
     """
 
     def __init__(self, call: Callable[..., Any], *args: Any) -> None:
@@ -22,7 +22,7 @@ class Outcome:
             self.text = f"raised {type(error).__module__}.{type(error).__name__}"
 
     def ordered(self) -> str:
-        """The text, of a list in order of the ids in it: its order means nothing."""
+        """Returns the text, with a list sorted by id because its order is not significant."""
         if not isinstance(self.value, list):
             return self.text
         return repr(sorted(self.value, key=lambda one: one.id))
@@ -37,6 +37,6 @@ class Outcome:
 
 
 def parameters(method: Callable[..., Any]) -> list[tuple[str, Any]]:
-    """Names and defaults of a method's parameters; without those that begin with ``_``."""
+    """Returns the names and defaults of a method's parameters, except those starting with ``_``."""
     found = inspect.signature(method).parameters.values()
     return [(one.name, one.default) for one in found if not one.name.startswith("_")]

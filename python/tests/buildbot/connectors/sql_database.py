@@ -1,4 +1,4 @@
-"""Buildbot databases, as files, for tests of what is moved out of and into them."""
+"""Buildbot database files, for tests of import and export."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Database:
             }
 
     def fill(self) -> None:
-        """Ids with gaps, names of all kinds, and values that others get wrong."""
+        """Adds ids with gaps, all kinds of names, and values that are easy to get wrong."""
         masters = {7: "host:/srv/m\u00fcller", 9: "b"}
         self.insert(
             Model.masters,

@@ -1,4 +1,4 @@
-"""The change source connector says what Buildbot's own says, where that is right (C, B3, B5)."""
+"""The change source connector matches Buildbot's own, where that is correct (C, B3, B5)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def master(tmp_path: Path, template: Path) -> Iterator[Master]:
 
 @pytest.fixture
 def other(tmp_path: Path, template: Path) -> Iterator[Master]:
-    """Another master, whose database gives out other ids."""
+    """Another master, whose database assigns different ids."""
     with running_master(tmp_path, template, "other") as one:
         insert(one, one.db.model.masters, **master_row(40, "unrelated"))
         insert(one, one.db.model.changesources, id=50, name="unrelated", name_hash="x")
@@ -53,7 +53,7 @@ def master_row(id_: int, name: str) -> dict[str, Any]:
 
 
 def find(connector: ChangeSourcesConnector, source: str, master: str) -> tuple[int, int]:
-    """The handles of a change source and a master."""
+    """Returns the local ids of a change source and a master."""
     masterid = wait(connector.db.masters.findMasterId, master)
     return wait(connector.findChangeSourceId, source), masterid
 
@@ -64,7 +64,7 @@ def owner(connector: ChangeSourcesConnector, source: int) -> int | None:
 
 
 def lease(client: Client, name: str) -> int:
-    """A lease of a master that lives on elsewhere."""
+    """Opens a lease for a master that is running elsewhere."""
     request = masters_pb2.OpenLeaseRequest(
         namespace=client.namespace, name=name, instance=b"i" * 16, ttl_ms=600_000
     )
@@ -80,7 +80,7 @@ def claim(client: Client, source: str, lease_id: int) -> None:
     assert client.engine.write(calls.CLAIM, claiming).result().token
 
 
-# --- What Buildbot's own says -----------------------------------------------------------------
+# --- Same results as Buildbot's connector -----------------------------------------------------
 
 NAMES = ["git://a", "git://b", "\u00fc\U0001f600", "n" * 1000, "c"]
 MASTERS = ["m1", "m2", "host:/srv/\u00fc"]
@@ -132,7 +132,7 @@ def random_call(
     if kind == "find":
         return "findChangeSourceId", (choice.choice(NAMES),)
     if kind == "claim":
-        # A claim on what has no row succeeds where the database checks no foreign keys.
+        # A claim for a missing row succeeds if the database does not check foreign keys.
         claimable = [id_ for id_ in known if id_ != UNKNOWN_ID]
         if claimable:
             return "setChangeSourceMaster", (choice.choice(claimable), choice.choice(masterids))
@@ -191,7 +191,7 @@ def test_callers_may_yield_and_await(sources: ChangeSourcesConnector) -> None:
     assert wait(yielding) == wait(lambda: Deferred.fromCoroutine(awaiting()))
 
 
-# --- What others trip over --------------------------------------------------------------------
+# --- Common pitfalls --------------------------------------------------------------------------
 
 
 # C2
@@ -226,7 +226,7 @@ def test_a_release_never_frees_a_successors_claim(
     source, masterid = find(sources, "s", "m")
     their_source, their_masterid = find(theirs, "s", "other")
     wait(sources.setChangeSourceMaster, source, masterid)
-    # Somebody clears up behind the first master, and another one takes over.
+    # The first master's claim is cleaned up, and another master takes over.
     wait(theirs.setChangeSourceMaster, their_source, None)
     wait(theirs.setChangeSourceMaster, their_source, their_masterid)
     wait(sources.setChangeSourceMaster, source, None)
@@ -259,7 +259,7 @@ def test_whatever_goes_wrong_reads_as_already_claimed(master: Master) -> None:
     client.close()
 
 
-# --- What a stand-in is for -------------------------------------------------------------------
+# --- Sharing between masters ------------------------------------------------------------------
 
 
 # B4
@@ -273,10 +273,10 @@ def test_masters_meet_by_name_under_ids_of_their_own(
     wait(sources.setChangeSourceMaster, source, masterid)
     with pytest.raises(ChangeSourceAlreadyClaimedError, match="s is owned by m"):
         wait(theirs.setChangeSourceMaster, their_source, their_masterid)
-    # The owner is shown under a handle of the database that is asked.
+    # The owner is shown with its id in the database that is queried.
     shown = wait(other.db.masters.getMaster, owner(theirs, their_source))
     assert (shown.name, shown.active) == ("m", False)
-    # What only the other master has is shown, too, and can be asked for.
+    # A change source that only the other master has is also listed, and can be looked up.
     listed = wait(theirs.getChangeSources)
     assert [(one.id, one.name) for one in listed] == [(50, "unrelated"), (their_source, "s")]
     wait(theirs.setChangeSourceMaster, 50, their_masterid)

@@ -1,4 +1,4 @@
-"""Exports in Python: what is written is what is read, and whatever is not is found out (S7)."""
+"""Python's export files round-trip, and any damage is detected (S7)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ROWS: list[Row] = [
     ValueRow(1 << 53, "bytes", b"\xff\x00\n"),
     ValueRow(1 << 53, "empty", b""),
 ]
-# The same bytes as in cli/src/export_file.rs: both programs read each other's files.
+# The same bytes as in cli/src/files/export_file.rs: both programs read each other's files.
 LINES = (
     rb"""
 {"schema":"holdfast.export/v1","cluster_id":"c","namespace":"default","revision":"18446744073709551615"}

@@ -1,4 +1,4 @@
-"""The stand-ins know objects by name: also in a cluster that has replaced theirs (B4)."""
+"""The connectors identify objects by name, even after the cluster is replaced (B4)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_state_is_kept_in_the_new_cluster(master: Master, place: Place) -> None:
         old_id = place.old.state.find_object_id("o", "C")
         assert old_id is not None
         place.replace()
-        # Even if the client was told the old id for something else.
+        # Even if the new cluster has given the client the old id for another object.
         give_out(lambda name: client.state.get_object_id(name, "C"), old_id)
         assert wait(state.getState, handle, "key", None) is None
         assert wait(state.setState, handle, "key", "new") == "new"
@@ -40,7 +40,7 @@ def test_state_is_kept_in_the_new_cluster(master: Master, place: Place) -> None:
         assert {item.name: item.value for item in items} == {"key": b'"new"', "made": b"1"}
 
 
-# What was claimed in the old cluster is nobody's in the new one, until somebody claims it there.
+# A change source claimed in the old cluster is free in the new one until it is claimed there.
 def test_claims_begin_anew_in_the_new_cluster(master: Master, place: Place) -> None:
     with place.client() as client:
         sources = ChangeSourcesConnector(master.db.changesources, client)
@@ -51,7 +51,7 @@ def test_claims_begin_anew_in_the_new_cluster(master: Master, place: Place) -> N
         assert wait(sources.getChangeSource, handle).masterid is None
         with place.new.hold_lease("other", Instance.random(), 60.0) as lease:
             fence = lease.claim(place.new.changesources.find_id("source"))
-            # It gives back its own claims only, and has none here.
+            # It releases only its own claims, and has none here.
             wait(sources.setChangeSourceMaster, handle, None)
             assert lease.claim(fence.changesource_id) == fence
         wait(sources.setChangeSourceMaster, handle, masterid)

@@ -1,4 +1,4 @@
-"""State moves between Buildbot's SQL database and exports, losslessly and under its ids (S7)."""
+"""State moves between Buildbot's SQL database and exports, losslessly and with its ids (S7)."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_rows_go_out_and_in_under_their_ids(full: Database, empty: Database) -> 
     done = write(empty, export)
     assert (done.written, done.ungrouped) == (2 + 2 + 3 + len(VALUES) + 1, 0)
     before, after = full.rows(), empty.rows()
-    # Who is active is not moved: that is a right of those who live.
+    # The active flag is not moved, because it only applies to running masters.
     assert [row[3] for row in after["masters"]] == [0, 0]
     before["masters"] = [(*row[:3], 0, row[4]) for row in before["masters"]]
     assert after == before

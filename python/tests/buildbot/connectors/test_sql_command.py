@@ -157,7 +157,7 @@ def test_what_cannot_be_run_or_read_is_told_apart(
     exit_code, error = command.refused("import", "--from-buildbot-sql", full.url)
     assert (exit_code, error["code"]) == (2, "no-python")
 
-    # An interpreter that has not got the package.
+    # An interpreter without the package.
     bare = tmp_path / "bare-python"
     bare.write_text(f'#!/bin/sh\nexec {sys.executable} -S -E "$@"\n')
     os.chmod(bare, 0o755)

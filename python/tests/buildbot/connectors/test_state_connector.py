@@ -1,4 +1,4 @@
-"""The state connector says what Buildbot's own says, and what others trip over (S, B3, B4)."""
+"""The state connector matches Buildbot's own, and avoids common pitfalls (S, B3, B4)."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def cluster_id(client: Client, name: str, class_name: str) -> int:
 
 
 def put(client: Client, name: str, class_name: str, key: str, value: bytes) -> None:
-    """As some other client does it."""
+    """Writes a value as another client would."""
     request = state_pb2.SetStateRequest(
         namespace=client.namespace,
         object_id=cluster_id(client, name, class_name),
@@ -72,7 +72,7 @@ def stored(client: Client, name: str, class_name: str) -> dict[str, bytes]:
     return {item.name: item.value for item in listed.items}
 
 
-# --- What Buildbot's own says -----------------------------------------------------------------
+# --- Same results as Buildbot's connector -----------------------------------------------------
 
 
 VALUES: list[Any] = [
@@ -108,7 +108,7 @@ UNKNOWN_ID = 4711
 
 
 class Both:
-    """Buildbot's own connector on one database, and the stand-in on another one and a cluster."""
+    """Buildbot's connector on one database, and ours on another database and a cluster."""
 
     def __init__(self, stock: Master, ours: Master, connector: StateConnector, client: Client):
         self.masters = (stock, ours)
@@ -121,7 +121,7 @@ class Both:
         return theirs, ours
 
     def call_in_thread(self, name: str, *args: Any) -> tuple[Outcome, Outcome]:
-        """As ``thd…`` are called: with a connection."""
+        """Calls a ``thd…`` method, passing it a connection."""
 
         def call(master: Master, connector: Any) -> Any:
             with master.db.pool.engine.connect() as connection:
@@ -131,7 +131,7 @@ class Both:
         return theirs, ours
 
     def corrupt(self, object_name: tuple[str, str], key: str) -> None:
-        """Stores what is no JSON, past the connectors."""
+        """Stores invalid JSON, bypassing the connectors."""
         text = "ff[1"
         for master in self.masters:
             objectid = wait(master.db.state.getObjectId, *object_name)
@@ -159,7 +159,7 @@ def both(tmp_path: Path, template: Path, client: Client) -> Iterator[Both]:
 
 
 def step(both: Both, choice: random.Random) -> str:
-    """One random call on both; returns it, and asserts that both say the same."""
+    """Makes one random call on both, asserts that the results match, and returns the call."""
     objectid, key = choice.choice(both.ids), choice.choice(KEYS)
     value = choice.choice(NO_JSON if choice.random() < 0.1 else VALUES)
     call = both.call_in_thread if choice.random() < 0.3 else both.call
@@ -180,7 +180,8 @@ def step(both: Both, choice: random.Random) -> str:
     elif kind == "set":
         theirs, ours = call("thdSetState" if thd else "setState", objectid, key, value)
         if theirs.text == "None":
-            # Buildbot documents that it fires with the value, and fires with None; ours with it.
+            # Buildbot is documented to fire with the value, but fires with None. Ours follows the
+            # documentation.
             assert ours.text == repr(value), done
             ours = theirs
     elif kind == "create":
@@ -230,7 +231,7 @@ def test_random_calls_get_the_same_while_leaders_die(
             while killing.is_alive():
                 step(both, choice)
                 done += 1
-            # The first of these wait for another leader.
+            # The first of these calls wait for a new leader.
             for _ in range(20):
                 step(both, choice)
                 done += 1
@@ -240,7 +241,7 @@ def test_random_calls_get_the_same_while_leaders_die(
 
 
 def same_values_stand(both: Both) -> None:
-    """Whatever was written is there, byte for byte."""
+    """Asserts that every written value is stored, byte for byte."""
     theirs, ours = both.masters
     assert rows(theirs, theirs.db.model.objects) == rows(ours, ours.db.model.objects)
     objects = {row[0]: (row[1], row[2]) for row in rows(ours, ours.db.model.objects)}
@@ -300,14 +301,14 @@ def test_a_value_is_encoded_before_the_call_returns(state: StateConnector) -> No
     assert wait(state.getState, objectid, "k") == [1]
 
 
-# --- What others trip over --------------------------------------------------------------------
+# --- Common pitfalls --------------------------------------------------------------------------
 
 
 # B3
 def test_no_cache_of_an_earlier_connector_answers(
     master: Master, cluster: Cluster, namespace: str
 ) -> None:
-    """``CacheManager`` finds caches by name, and the first who asks decides what fills them."""
+    """``CacheManager`` finds caches by name, and the first caller decides what fills them."""
     with cluster.client(namespace=f"{namespace}-1") as one:
         earlier = StateConnector(master.db.state, one)
         objectid = wait(earlier.getObjectId, "o", "C")
@@ -365,7 +366,7 @@ def test_callers_may_yield_and_await(state: StateConnector) -> None:
 
 
 class NoReactor:
-    """Fails whatever is asked of it."""
+    """Fails on any use."""
 
     def __getattr__(self, name: str) -> Any:
         raise AssertionError(f"the reactor was asked for {name}")
@@ -391,7 +392,7 @@ def test_thread_methods_need_no_reactor(
 
 
 class AtOnce:
-    """As the reactor of Buildbot's tests: does at once what a thread asks for, on that thread."""
+    """Like the reactor in Buildbot's tests: runs a thread's calls at once, on that thread."""
 
     def callFromThread(self, function: Any, *args: Any, **kwargs: Any) -> None:  # noqa: N802
         function(*args, **kwargs)
@@ -452,7 +453,7 @@ def test_long_names_are_cut_alike_in_all_methods(
     assert len(cut) == (255 if length == 255 else 127 + 40)
 
 
-# --- What a stand-in is for -------------------------------------------------------------------
+# --- Sharing between masters ------------------------------------------------------------------
 
 
 # S4
@@ -480,7 +481,7 @@ def with_databases(
 
         def create(state: StateConnector, nth: int) -> Deferred[Any]:
             def callback() -> int:
-                barrier.wait()  # All have found nothing.
+                barrier.wait()  # All callers have found no value.
                 return nth
 
             async def run() -> Any:
@@ -596,7 +597,7 @@ def test_of_two_writes_at_once_the_first_stands_and_both_learn_it(
             return gatherResults(writes)
 
         lost = attempt = 0
-        # Until two writes have come at the same time at least once.
+        # Repeat until two writes have been concurrent at least once.
         while attempt < scale(1000, 20) or not lost:
             attempt += 1
             told = wait(write, attempt)

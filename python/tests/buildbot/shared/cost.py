@@ -1,7 +1,7 @@
-"""Measures what the shared layout costs beside stock Buildbot, in one run; see docs/benchmarks.md.
+"""Measures the shared layout's cost against stock Buildbot in one run; see docs/benchmarks.md.
 
-One master on PostgreSQL runs the same builds without the plug-in and with it, in turns. It is not
-collected with the tests: ``scripts/test-python python/tests/buildbot/shared/cost.py -s``.
+One master on PostgreSQL runs the same builds alternately with and without the plug-in. This file is
+not collected with the tests: ``scripts/test-python python/tests/buildbot/shared/cost.py -s``.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .farm import Farm
 
 BUILDS, ROUNDS, IDLE_S = 10, 3, 10
 
-# Sums up the time that threads spend in database calls, with their connections and commits.
+# Sums the time that threads spend in database calls, including connections and commits.
 METER = """
 import time
 pool = master.db.pool

@@ -1,4 +1,4 @@
-"""A site with one database: real masters, a real worker at each engine, and what they did."""
+"""A site with one database: real masters, a real worker for each engine, and their results."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Host(Master):
         self.worker = None
         self._excused = 0
         self.proxy = None
-        """Between it and the database, if it has the option ``has_proxy``."""
+        """The proxy between the master and the database, with the option ``has_proxy``."""
         if options.pop("has_proxy", False):
             self.proxy = farm.owned.enter_context(Proxy(f"127.0.0.1:{farm.server.port}"))
         self.path.mkdir()
@@ -84,11 +84,11 @@ class Host(Master):
         assert "configuration update complete" in self.log()[self._log_from :], self.log()[-3000:]
 
     def excuse_errors(self):
-        """The tracebacks that it has logged so far are expected."""
+        """Marks the tracebacks logged so far as expected."""
         self._excused = len(self.log())
 
     def errors(self):
-        """The log from the first traceback on that is not excused."""
+        """The log, starting at the first unexpected traceback."""
         log = BUILDBOTS_RACE.sub("", self.log()[self._excused :])
         return "".join(log.partition("Traceback")[1:])[:4000]
 
@@ -169,7 +169,7 @@ class Farm:
         self.owned.close()
 
     def start(self, *hosts):
-        """Starts these masters, or all, unless they run; waits for them and their workers."""
+        """Starts these masters, or all, if stopped. Waits for them and their workers."""
         hosts = hosts or self.hosts
         started = [host.start() for host in hosts if not host.is_running]
         engines = [host for host in hosts if host.options.get("is_engine", True)]
@@ -189,7 +189,7 @@ class Farm:
                 [what, *(f"--- {one.name}\n{one.log()[-1500:]}" for one in self.hosts)]
             )
 
-        # Queries in a tight loop would take the processor from the masters.
+        # Querying in a tight loop would take CPU time from the masters.
         return wait_until(lambda: condition() or time.sleep(0.04), logs, seconds)
 
     def sql(self, statement, **values):
@@ -202,7 +202,7 @@ class Farm:
 
     @contextlib.contextmanager
     def holding(self, builder):
-        """Builds of this builder do not end meanwhile."""
+        """Keeps this builder's builds from finishing inside the block."""
         path = self.path / f"hold-{builder}"
         path.touch()
         try:
@@ -211,7 +211,7 @@ class Farm:
             path.unlink()
 
     def owners(self):
-        """The ids of the masters that have schedulers or change sources, once for each."""
+        """The owner's master id for each claimed scheduler or change source."""
         return self.column(
             "SELECT masterid FROM scheduler_masters UNION ALL "
             "SELECT masterid FROM changesource_masters"
@@ -254,7 +254,7 @@ class Farm:
         return [build[3] for build in self.builds(revision)]
 
     def running(self, revision, builder="main"):
-        """Waits until the command of a build runs; returns the build's id and its master."""
+        """Waits until a build's command is running; returns the build's id and its master."""
 
         def found():
             logs = "SELECT buildid FROM steps JOIN logs ON steps.id = stepid"
@@ -283,9 +283,9 @@ class Farm:
         self.wait(lambda: not self.waiting_reports(), "all reports are sent")
 
     def check(self, repeats=0):
-        """Each request has succeeded at most once, and each end was reported once.
+        """Asserts that each request succeeded at most once, and each end was reported once.
 
-        ``repeats`` reports may have been in flight at a kill.
+        Up to ``repeats`` reports may have been in flight when a master was killed.
         """
         self.settle()
         twice = (

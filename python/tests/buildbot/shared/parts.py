@@ -18,11 +18,12 @@ from tests.buildbot import cut
 from tests.buildbot.probe import Probe
 from tests.buildbot.stamped import StampedGitPoller
 
-# Stands for a broker's queue, which works without the plug-in. It connects no masters.
+# Simulates a broker's queue, which works without the plug-in. It does not connect masters.
 MQConnector.classes["other"] = MQConnector.classes["simple"]
 
 HELD = 'echo begin; while [ -e "$0" ]; do sleep 0.1; done; echo end'
-# The kernel ends a place's lock with the command, however that ends. No free place: three inside.
+# The kernel releases a slot's lock however the command ends. If no slot is free, three builds are
+# inside.
 LOCKED = """
 exec 3>>"$0/place-1" 4>>"$0/place-2"
 if flock -n 3; then place=1; elif flock -n 4; then place=2; else place=null; fi
@@ -40,7 +41,7 @@ def append(master, name, entry):
 
 
 def die_if_asked(master, place):
-    """Kills the process, if the site has a file of this name. Only one master finds it."""
+    """Kills the process if the site has a file of this name. Only one master finds the file."""
     try:
         os.remove(os.path.join(master.basedir, "..", f"die-{place}"))
     except FileNotFoundError:
@@ -49,7 +50,7 @@ def die_if_asked(master, place):
 
 
 class Told(ReporterBase):
-    """Writes down the events that it is given."""
+    """Records the events that it receives."""
 
     name = "told"
 
@@ -78,7 +79,7 @@ class Told(ReporterBase):
 
 
 class Bot(BuildbotService):
-    """Writes down when it starts and stops."""
+    """Records when it starts and stops."""
 
     name = "bot"
 
@@ -92,7 +93,7 @@ class Bot(BuildbotService):
 
 
 class Twice(AnyBranchScheduler):
-    """A site's own scheduler: two buildsets for each change, and a counter in its state."""
+    """A custom scheduler: two buildsets for each change, and a counter in its state."""
 
     @defer.inlineCallbacks
     def gotChange(self, change, important):  # noqa: N802, ARG002
@@ -105,7 +106,7 @@ class Twice(AnyBranchScheduler):
 
 
 def make_lossy(master, share=0.2):
-    """Drops a share of all messages, local ones too, and doubles another."""
+    """Drops a fraction of all messages, including local ones, and duplicates another fraction."""
     chance, deliver = random.Random(master.masterid), master.mq.impl.deliver
 
     def lossy(key, message):
@@ -159,7 +160,7 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
             StampedGitPoller(options["repository"], name="git", pollAtLaunch=True, **settings)
         ]
     if options.get("gerrit"):
-        # Its stream comes from the site's own program ssh.
+        # Its stream comes from the site's mock ssh program.
         os.environ["PATH"] = f"{site}:{os.environ['PATH']}"
         log = {"http_url": options["gerrit"], "http_poll_interval": 1}
         c["change_source"].append(changes.GerritChangeSource("here", "me", name="gerrit", **log))

@@ -1,4 +1,4 @@
-"""D2 and D3: a master fails over whole, and what it writes afterwards is refused."""
+"""D2 and D3: a master fails over completely, and its later writes are refused."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def wait_moved(farm, heir, count, since, seconds):
 
 
 def running_on(farm, host, hooked):
-    """Starts a held build on each master; returns the revision and the id of the one on this."""
+    """Starts a held build on each master; returns the revision and id of this master's build."""
     revisions = [f"held-{next(_numbers)}" for _ in range(2)]
     for revision in revisions:
         hooked.hook(revision)
@@ -151,7 +151,7 @@ def test_owner_stops_and_hands_over_at_once(farm, repository):
     assert bot[-2:] == [[owner.name, "stop"], [heir.name, "start"]]
 
 
-# It stops itself in a transaction that holds its claim's row, and has written a change of state.
+# The master stops itself in a transaction that holds its claim's row and has written state.
 def test_frozen_in_a_transaction_it_blocks_no_heir_and_keeps_its_builds(farm, repository):
     owner, heir = roles(farm)
     count = len(farm.owners())
@@ -189,7 +189,7 @@ def test_frozen_beyond_the_grace_it_exits_and_its_result_replaces_nothing(farm):
     owner, heir = roles(farm)
     with farm.holding("main"):
         revision, buildid = running_on(farm, owner, heir)
-        # The first thing that it does when it wakes up is to finish the build.
+        # When it wakes up, it first finishes the build.
         owner.ask(f"""
         import os, signal
         from holdfast.buildbot.shared.members import Membership

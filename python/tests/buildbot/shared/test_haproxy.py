@@ -1,4 +1,4 @@
-"""With ``docs/deploy/haproxy.cfg``, workers, hooks and browsers reach a living master.
+"""With ``docs/deploy/haproxy.cfg``, workers, hooks and browsers reach a live master.
 
 The tests share two masters and one worker, and run in order: the last one ends the cluster.
 """
@@ -33,7 +33,7 @@ SHIPPED = ROOT / "docs/deploy/haproxy.cfg"
 INTER = 0.5
 """The time between two checks, in seconds."""
 FALL = math.ceil((LEASE + GRACE) / (2 * INTER)) + 1
-"""By the formula in the file."""
+"""Computed with the formula in the file."""
 
 
 def localized(ports, hosts):
@@ -97,7 +97,7 @@ class Front:
         change = {"revision": revision, "project": project, "branch": "main", "repository": "r"}
         query = urllib.parse.urlencode({**change, "author": "me", "comments": "c"})
         connection = self.connection()
-        # In one write: HAProxy could not repeat a request that it has passed on in pieces.
+        # Send in one write: HAProxy cannot retry a request that it has forwarded in pieces.
         connection.request("POST", f"/change_hook/base?{query}")
         return connection
 
@@ -111,7 +111,7 @@ class Front:
         return host, next(other for other in self.farm.hosts if other is not host)
 
     def websocket_to(self, host):
-        """An open websocket that ends at this master."""
+        """Opens a websocket that is routed to this master."""
         count = "return len(master.www.root.children[b'ws']._factory.sockets)"
         host.ask("""
         factory = master.www.root.children[b"ws"]._factory
@@ -165,7 +165,7 @@ def test_event_stream_gets_its_filter_and_its_events(front):
     stream = connection.getresponse()
     assert stream.readline() == b"event: handshake\n"
     name = stream.readline().split()[1].decode()
-    # Twice, because masters that took turns would answer one of them with an error.
+    # Twice, because if the masters took turns, one of the requests would fail.
     for kind in ("changes/*/new", "builds/*/new"):
         adding = front.connection()
         adding.request("GET", f"/sse/add/{name}/{kind}")
@@ -197,7 +197,7 @@ def test_short_freeze_moves_hooks_and_browsers_but_not_the_worker(front):
     assert farm.results("short") == [SUCCESS]
     stored = farm.column("SELECT revision FROM changes WHERE revision LIKE 'early-_'")
     assert sorted(stored) == ["early-0", "early-1"]
-    # The checks that piled up meanwhile have broken no port, and have left no noise.
+    # The health checks that piled up meanwhile broke no port and left no noise in the log.
     host.hook("thawed", "unbuilt")
     assert "Traceback" not in host.log()
 

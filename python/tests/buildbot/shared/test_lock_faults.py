@@ -1,4 +1,4 @@
-"""L3, L4: masters share a lock for two builds, through their own faults and the cluster's.
+"""L3, L4: masters share a lock for two builds, despite master and cluster faults.
 
 Collected at full scale, or by its name.
 """

@@ -1,4 +1,4 @@
-"""D1: a site with another message queue moves in, changes settings, and moves out again."""
+"""D1: a site with another message queue adds the plug-in, changes settings, and removes it."""
 
 from __future__ import annotations
 

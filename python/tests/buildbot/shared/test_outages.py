@@ -1,4 +1,4 @@
-"""D6: nothing is lost while the cluster or the database is away."""
+"""D6: nothing is lost while the cluster or the database is down."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def test_master_without_its_database_is_taken_over_and_exits(farm):
         owner.proxy.up = owner.proxy.down = Flow.HOLD
         heir.hook("while cut off", "quick")
         farm.wait(lambda: farm.results("while cut off") == [SUCCESS], "the heir schedules")
-        # It cannot read that in the database; the heir's message tells it.
+        # It cannot reach the database, and learns of the take-over from the heir's message.
         assert owner.process.wait(HANG) == 75
     owner.proxy.up = owner.proxy.down = Flow.PASS
     farm.wait(lambda: farm.results(held[owner]) == [RETRY, SUCCESS], "it is built again")

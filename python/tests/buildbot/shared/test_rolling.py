@@ -13,7 +13,7 @@ from tests.support.scale import HANG, scale
 from .farm import RETRY, SUCCESS
 
 PERIOD = scale(2, 4)
-"""Between two hooks, in seconds."""
+"""The time between two hooks, in seconds."""
 
 
 @pytest.mark.timeout(30 * HANG)

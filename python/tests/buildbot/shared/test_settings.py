@@ -83,7 +83,7 @@ def test_bad_argument_is_an_error(make, reason):
     assert reason in error
 
 
-# The check at the start, for a URL that is a secret and for Buildbot's default tables on MariaDB.
+# The startup check, which covers a secret URL and Buildbot's default tables on MariaDB.
 def test_database_that_cannot_check_fences_is_refused(server):
     with sa.create_engine("sqlite://").connect() as conn:
         assert unfit(conn, ()).endswith("needs PostgreSQL or MariaDB, not sqlite")
@@ -116,5 +116,5 @@ def test_all_private_attributes_of_others_are_listed():
                 (ours if is_own else used).add(node.attr)
     listed = str([internals.SHARED, internals.SEPARATE, internals.POLLERS, internals.LOCKS])
     private = {name for name in used - ours if name[0] == "_" and name[1] != "_"}
-    # Those of os and of named tuples.
+    # These belong to os and to named tuples.
     assert {name for name in private if name not in listed} == {"_exit", "_replace"}

@@ -1,4 +1,4 @@
-"""The parts that need no master: ledgers, batches of messages, and the judgement of peers."""
+"""The parts that need no master: ledgers, message batches, and detection of silent peers."""
 
 from __future__ import annotations
 
