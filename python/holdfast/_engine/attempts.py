@@ -129,7 +129,7 @@ async def run(
     Raises:
         HoldfastError: the call failed; the subclass gives the outcome.
     """
-    return await _Copies(pool, plan, deadline, nth, reach_by).run()
+    return await _Attempts(pool, plan, deadline, nth, reach_by).run()
 
 
 async def run_at(pool: Pool, plan: Plan[R], endpoint: Endpoint, deadline: Deadline) -> R:
@@ -138,7 +138,7 @@ async def run_at(pool: Pool, plan: Plan[R], endpoint: Endpoint, deadline: Deadli
     Raises:
         HoldfastError: the call failed; the subclass gives the outcome.
     """
-    return await _Copies(pool, plan, deadline, Run.ONLY).run_at(endpoint)
+    return await _Attempts(pool, plan, deadline, Run.ONLY).run_at(endpoint)
 
 
 @dataclass(frozen=True)
@@ -153,7 +153,7 @@ class _Flight(Generic[R]):
     answer: Answer | None
 
 
-class _Copies(Generic[R]):
+class _Attempts(Generic[R]):
     """The attempts of one call."""
 
     def __init__(
@@ -211,7 +211,7 @@ class _Copies(Generic[R]):
                     self._progress.note_silent(self._flights)
                     raise self._progress.give_up()
                 elif self._hedge.is_due():
-                    self._hedge.add_copy()
+                    self._hedge.add_attempt()
                 elif pause is not None and pause.is_over():
                     self._round.begin_again()
         finally:
@@ -238,7 +238,7 @@ class _Copies(Generic[R]):
 
     def _send_copies(self) -> _Pause | None:
         """Sends as many attempts as allowed. Returns a pause if no endpoint is left to try."""
-        while len(self._flights) < self._hedge.copies and self._progress.may_send:
+        while len(self._flights) < self._hedge.attempts and self._progress.may_send:
             kept = self._closing if self._progress.may_end_not_applied else 0.0
             if self._carried_out_by.remaining() <= kept:
                 return None

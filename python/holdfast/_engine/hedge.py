@@ -34,7 +34,7 @@ _DECAY = 31 / 32
 """Each answer multiplies the peak by this. A given latency then causes an extra attempt at most
 once in 35 calls. The peak does not decay with time, or an idle client would forget that its nodes
 are far away."""
-_COPIES_MAX = 4
+_ATTEMPTS_MAX = 4
 """Most attempts of one call in flight at once: enough to get around two hung nodes."""
 
 
@@ -79,7 +79,7 @@ class Hedge:
         *,
         is_allowed: bool,
     ) -> None:
-        self.copies = 1
+        self.attempts = 1
         """How many attempts may be in flight."""
         self._latencies = latencies
         self._kind = kind
@@ -93,7 +93,7 @@ class Hedge:
     @property
     def may_add(self) -> bool:
         """Whether another attempt can become due."""
-        return self._is_allowed and self.copies < _COPIES_MAX and bool(self._in_flight)
+        return self._is_allowed and self.attempts < _ATTEMPTS_MAX and bool(self._in_flight)
 
     def note_sent(self, endpoint: Endpoint) -> None:
         """Records the start of an attempt, which may still have to connect."""
@@ -109,7 +109,7 @@ class Hedge:
     def remaining(self) -> float:
         """Seconds until the next attempt is due, while :attr:`may_add`."""
         due = self._since + self._wait
-        if self._is_small and self.copies == 1:
+        if self._is_small and self.attempts == 1:
             (endpoint,) = self._in_flight
             peak = self._latencies.peak(self._kind)
             latency = endpoint.connect_took if peak is None else peak
@@ -117,14 +117,14 @@ class Hedge:
         return max(0.0, due - time.monotonic())
 
     def is_due(self) -> bool:
-        """Whether it is time for :meth:`add_copy`."""
+        """Whether it is time for :meth:`add_attempt`."""
         return self.may_add and self.remaining() == 0.0
 
-    def add_copy(self) -> None:
+    def add_attempt(self) -> None:
         """Allows one more attempt in flight."""
         silent, since = next(reversed(self._in_flight.items()))
         silent.note_silence(since, ATTEMPT_SECONDS)
-        self.copies += 1
+        self.attempts += 1
         self._wait *= 1.5
         self._since = time.monotonic()
 

@@ -110,7 +110,7 @@ class Pending(Generic[Req, Res]):
         session = self._seq.session
         deadline = deadline.at_most(session.call_seconds_max)
         try:
-            response = await self._runtime.write_copies(
+            response = await self._runtime.write_attempts(
                 self._call, self._request, self._seq, nth, deadline
             )
         except HoldfastError as error:

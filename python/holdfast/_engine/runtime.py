@@ -141,7 +141,7 @@ class Runtime:
         seq = await session.allot(deadline.at_most(session.call_seconds_max))
         return Pending(self, call, request, seq, deadline.remaining())
 
-    async def write_copies(
+    async def write_attempts(
         self, call: Call[Req, Res], request: Req, seq: Seq, nth: Run, deadline: Deadline
     ) -> Res:
         """Sends attempts of a write under its number."""

@@ -1,12 +1,11 @@
 """Moving state between Buildbot's SQL database and a cluster.
 
 ``python -m holdfast.buildbot.sql read URL`` writes the rows of a database to stdout, in the format
-of ``holdfast state export``; ``write URL`` takes such a file in from stdin. ``holdfast state
+of ``holdfast state export``; ``write URL`` reads such a file from stdin. ``holdfast state
 import --from-buildbot-sql URL`` and ``holdfast state export --to-buildbot-sql URL`` run this.
 
-Moved are masters, change sources, objects and their state, each under its id. Who runs, and who has
-claimed what, is not: those are rights of those who live. What else the database holds (builds,
-changes) stays there.
+Masters, change sources, objects and their state move with their ids. Claims and the active flags
+do not, because they belong to running masters. Builds, changes and all other tables stay.
 
 Errors are printed as the command ``holdfast`` prints them.
 """

@@ -87,7 +87,7 @@ def test_elections_and_lost_copies_do_not_raise_the_wait(caller):
     caller.call(0.9, term=2)
     caller.call(0.9, term=None)
     overtaken = caller.begin()
-    overtaken.add_copy()
+    overtaken.add_attempt()
     overtaken.note_sent(caller.other)
     caller.now += 0.9
     overtaken.note_landed(caller.other, 2)
@@ -115,9 +115,9 @@ def test_only_the_second_of_four_copies_is_early(caller):
         assert not call.is_due()
         caller.now += 0.002
         assert call.is_due()
-        call.add_copy()
+        call.add_attempt()
     caller.now += 60
-    assert (call.copies, call.is_due()) == (4, False)
+    assert (call.attempts, call.is_due()) == (4, False)
 
 
 def test_node_is_avoided_after_a_second_of_silence_in_all(caller):
@@ -125,7 +125,7 @@ def test_node_is_avoided_after_a_second_of_silence_in_all(caller):
         calls = [caller.begin() for _ in range(5)]
         caller.now += 0.35
         for call in calls:
-            call.add_copy()
+            call.add_attempt()
         return caller.node.is_avoided
 
     assert [is_avoided_after_calls_at_once() for _ in range(2)] == [False, False]

@@ -101,7 +101,7 @@ def test_client_never_goes_back(pool):
     assert hear(pool, 0, "b")
 
 
-# 4: the client continues, and none of its state from the old cluster reaches the new one.
+# G4: the client continues, and none of its state from the old cluster reaches the new one.
 def test_client_goes_on_where_its_cluster_was_replaced(place):
     with place.client() as client:
         old_id = client.state.get_object_id("a", "A")
