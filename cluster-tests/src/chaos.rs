@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::cluster::Cluster;
+use crate::{Cluster, HANG, scale, wait_for};
 
 /// One kill of a leader.
 #[derive(Debug, Clone, Copy)]
@@ -64,6 +64,12 @@ impl Chaos {
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.task.is_finished()
+    }
+
+    /// Waits until the cluster has recovered from so many kills, or the task has failed.
+    pub async fn wait_for_kills(&self, count: usize) -> anyhow::Result<()> {
+        let is_over = async || (self.kills().len() >= count || !self.is_running()).then_some(());
+        wait_for("enough kills", scale(5 * HANG, HANG), is_over).await
     }
 
     /// Ends it, with all nodes started again, and returns the kills.

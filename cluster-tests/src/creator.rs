@@ -1,21 +1,18 @@
 //! A caller of an exclusive create in a process of its own (`src/bin/creator.rs`).
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::sync::mpsc;
+use rustix::process::Signal;
 
+use crate::child::Child;
 use crate::programs;
 
 /// A caller's process. Dropping it kills it and waits for it.
 #[derive(Debug)]
 pub struct CreatorProcess {
     child: Child,
-    stdin: ChildStdin,
-    said: mpsc::UnboundedReceiver<String>,
 }
 
 impl CreatorProcess {
@@ -30,27 +27,11 @@ impl CreatorProcess {
         ttl: Duration,
         is_stubborn: bool,
     ) -> anyhow::Result<CreatorProcess> {
-        let program = programs::creator()?;
-        let mut child = Command::new(&program)
-            .args([&endpoints.join(","), &object.to_string(), key])
-            .arg(ttl.as_millis().to_string())
-            .arg(if is_stubborn { "stubborn" } else { "polite" })
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .with_context(|| format!("start {}", program.display()))?;
-        let stdin = child.stdin.take().context("its input is a pipe")?;
-        let stdout = child.stdout.take().context("its output is a pipe")?;
-        let (send, said) = mpsc::unbounded_channel();
-        // Ends with the process, as its output is closed then.
-        std::thread::spawn(move || {
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if send.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Ok(CreatorProcess { child, stdin, said })
+        let mut command = Command::new(programs::creator()?);
+        command.args([&endpoints.join(","), &object.to_string(), key]);
+        command.arg(ttl.as_millis().to_string());
+        command.arg(if is_stubborn { "stubborn" } else { "polite" });
+        Ok(CreatorProcess { child: Child::start(&mut command)? })
     }
 
     /// The rest of the next line, which must begin so.
@@ -58,7 +39,7 @@ impl CreatorProcess {
     /// # Errors
     /// If it says something else, ends, or says nothing for [`HANG`](crate::HANG).
     pub async fn says(&mut self, beginning: &str) -> anyhow::Result<String> {
-        let said = tokio::time::timeout(crate::HANG, self.said.recv()).await;
+        let said = tokio::time::timeout(crate::HANG, self.child.lines.recv()).await;
         let line = said.with_context(|| format!("it never said {beginning:?}"))?;
         let line = line.with_context(|| format!("it ended without saying {beginning:?}"))?;
         match line.strip_prefix(beginning) {
@@ -72,19 +53,12 @@ impl CreatorProcess {
     /// # Errors
     /// If it is gone.
     pub fn go_on(&mut self) -> anyhow::Result<()> {
-        writeln!(self.stdin, "go").and_then(|()| self.stdin.flush()).context("tell it to go on")
+        self.child.tell("go")
     }
 
     /// SIGKILL; returns when it is gone, and says what it had still said.
     pub async fn kill(&mut self) -> Vec<String> {
-        // An error says that it is gone already, which is what we want.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        let mut rest = Vec::new();
-        while let Some(line) = self.said.recv().await {
-            rest.push(line);
-        }
-        rest
+        self.child.kill_and_hear().await
     }
 
     /// SIGSTOP.
@@ -92,7 +66,7 @@ impl CreatorProcess {
     /// # Errors
     /// If it is gone.
     pub fn pause(&self) -> anyhow::Result<()> {
-        self.signal(Signal::STOP)
+        self.child.signal(Signal::STOP)
     }
 
     /// SIGCONT.
@@ -100,12 +74,7 @@ impl CreatorProcess {
     /// # Errors
     /// If it is gone.
     pub fn resume(&self) -> anyhow::Result<()> {
-        self.signal(Signal::CONT)
-    }
-
-    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        // Our own child that has not been waited for, so the number is still its.
-        kill_process(Pid::from_child(&self.child), signal).context("signal the creator")
+        self.child.signal(Signal::CONT)
     }
 
     /// Whether it has said nothing that was not asked for.
@@ -113,16 +82,8 @@ impl CreatorProcess {
     /// # Errors
     /// If it has.
     pub fn is_silent(&mut self) -> anyhow::Result<()> {
-        let said = self.said.try_recv();
+        let said = self.child.lines.try_recv();
         ensure!(said.is_err(), "it said {said:?}");
         Ok(())
-    }
-}
-
-impl Drop for CreatorProcess {
-    fn drop(&mut self) {
-        // Gone already, or gone now.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

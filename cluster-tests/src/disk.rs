@@ -1,8 +1,11 @@
-//! What a running node's files take.
+//! Measures and copies data directories.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
+
+use anyhow::ensure;
 
 /// What the files below a directory take on disk, in bytes; they may come and go meanwhile.
 ///
@@ -22,4 +25,11 @@ pub fn bytes_below(dir: &Path) -> io::Result<u64> {
         }
     }
     Ok(bytes)
+}
+
+/// Copies a directory as an operator does. `to` may exist.
+pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let copied = Command::new("cp").args(["-aT", "--sparse=always"]).args([from, to]).output()?;
+    ensure!(copied.status.success(), "cp: {}", String::from_utf8_lossy(&copied.stderr));
+    Ok(())
 }

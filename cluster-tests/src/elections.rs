@@ -8,13 +8,7 @@ use crate::scale::is_timed;
 /// itself, so it keeps the production timeouts, and shows that they cause no election either.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
-    let timers = [
-        ("HOLDFAST_HEARTBEAT_MS", "200"),
-        ("HOLDFAST_ELECTION_MIN_MS", "20000"),
-        ("HOLDFAST_ELECTION_MAX_MS", "21000"),
-    ];
-    let timers = timers.into_iter().filter(|_| !is_timed());
-    timers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    timers("20000", "21000")
 }
 
 /// The environment of nodes that notice a lost leader within seconds, and do not take a starved one for lost.
@@ -23,10 +17,14 @@ pub fn without_elections() -> Vec<(String, String)> {
 /// commit a write. A timed run keeps the production timeouts.
 #[must_use]
 pub fn slow_elections() -> Vec<(String, String)> {
+    timers("1500", "2000")
+}
+
+fn timers(election_min_ms: &str, election_max_ms: &str) -> Vec<(String, String)> {
     let timers = [
         ("HOLDFAST_HEARTBEAT_MS", "200"),
-        ("HOLDFAST_ELECTION_MIN_MS", "1500"),
-        ("HOLDFAST_ELECTION_MAX_MS", "2000"),
+        ("HOLDFAST_ELECTION_MIN_MS", election_min_ms),
+        ("HOLDFAST_ELECTION_MAX_MS", election_max_ms),
     ];
     let timers = timers.into_iter().filter(|_| !is_timed());
     timers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()

@@ -31,8 +31,10 @@
 //! - `HOLDFAST_KEEP=1`: data directories and logs of a failed test are kept.
 
 mod chaos;
+mod child;
+mod clients;
 mod cluster;
-mod cpu;
+mod command;
 mod creator;
 mod disk;
 mod elections;
@@ -50,17 +52,21 @@ pub mod saver;
 mod scale;
 mod skip;
 mod stand_in;
+mod usage;
+mod user;
 mod wait;
 
 pub use chaos::{Chaos, Kill};
+pub use child::{end_with_parent, report_to_parent};
+pub use clients::{LONG_TTL, connect, holder, lease, noise, patient, store_at};
 pub use cluster::{Cluster, Options};
-pub use cpu::cpu_time;
+pub use command::{Ended, run_holdfast};
 pub use creator::CreatorProcess;
-pub use disk::bytes_below;
+pub use disk::{bytes_below, copy_dir};
 pub use elections::{as_flags, slow_elections, without_elections};
 pub use faults::Faults;
 pub use holdfast_network::Network;
-pub use node::{Ended, NodeProcess, serve_until_end};
+pub use node::{NodeProcess, serve_args};
 pub use programs::{creator, holdfast, released, saver, stand_in};
 pub use prometheus::Prometheus;
 pub use proxy::{Flow, Proxy};
@@ -70,4 +76,6 @@ pub use scale::{
 };
 pub use skip::skip;
 pub use stand_in::{Event, StandIn, StandInOptions};
+pub use usage::{Memory, cpu_time};
+pub use user::User;
 pub use wait::wait_for;

@@ -10,7 +10,7 @@
 //! - mounts and loop devices go with the value, also when a test fails; what a killed test process
 //!   left behind goes when the next file system is made.
 //!
-//! It needs root and a kernel that lets it mount; [`unavailable`] says what is missing. It leaves
+//! It needs root and a kernel that lets it mount; [`usable`] says what is missing. It leaves
 //! out torn sectors and disks that lie about their caches.
 
 use std::ffi::OsStr;
@@ -62,9 +62,13 @@ pub struct LoopFs {
     is_mounted: bool,
 }
 
-/// Why file systems cannot be made, mounted and cut below `base`; none if they can. Tries it.
-pub fn unavailable(base: &Path) -> Option<String> {
-    trial(base).err().map(|error| format!("{error:#}"))
+/// Tries to make, mount and cut a file system below `base`, and returns `base` if that works. Otherwise it
+/// [`skip`](crate::skip())s the test and returns `None`.
+pub fn usable(base: &str) -> Result<Option<&Path>> {
+    match trial(Path::new(base)) {
+        Ok(()) => Ok(Some(Path::new(base))),
+        Err(error) => crate::skip(&format!("{error:#}")).map(|()| None),
+    }
 }
 
 /// Cuts the power of all these file systems at once.

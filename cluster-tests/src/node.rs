@@ -3,16 +3,15 @@
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, ExitStatus};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::command::{isolated, wait_end};
+use crate::ports::Port;
 use crate::programs;
-
-/// How often a process that is to end is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
 
 /// A node's process, and how to start it again. Dropping it kills the process and waits for it.
 #[derive(Debug)]
@@ -41,6 +40,18 @@ impl NodeProcess {
         Ok(NodeProcess { program, args, env, descriptors_max: None, log, child: None })
     }
 
+    /// Starts a node with [`serve_args`]. Its log is the file beside its directory that ends in `.log`.
+    pub fn serve(
+        dir: &Path,
+        ports: &[Port],
+        flags: &[&str],
+        env: Vec<(String, String)>,
+    ) -> anyhow::Result<NodeProcess> {
+        let mut node =
+            NodeProcess::new(serve_args(dir, ports, flags), env, &dir.with_extension("log"))?;
+        node.start().map(|()| node)
+    }
+
     /// Starts it, with these arguments behind the ones that it always has.
     ///
     /// # Errors
@@ -56,15 +67,15 @@ impl NodeProcess {
             .with_context(|| format!("open {}", self.log.display()))?;
         writeln!(log, "--- holdfast {} {}", self.args.join(" "), more_args.join(" "))?;
         let mut command = match self.descriptors_max {
-            None => command(&self.program, &self.env),
+            None => isolated(&self.program),
             Some(max) => {
-                let mut shell = command(Path::new("/bin/sh"), &self.env);
+                let mut shell = isolated("/bin/sh");
                 shell.args(["-c", "ulimit -n \"$0\" && exec \"$@\"", &max.to_string()]);
                 shell.arg(&self.program);
                 shell
             }
         };
-        command.args(&self.args).args(more_args);
+        command.args(&self.args).args(more_args).envs(self.env.clone());
         command.stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().with_context(|| format!("start {}", self.program.display()))?;
         self.child = Some(child);
@@ -178,76 +189,11 @@ impl Drop for NodeProcess {
     }
 }
 
-/// How a process that was expected to end did so.
-#[derive(Debug)]
-pub struct Ended {
-    /// Its exit code; none if a signal ended it.
-    pub code: Option<i32>,
-    /// What it said on standard output.
-    pub stdout: String,
-    /// What it said on standard error.
-    pub stderr: String,
-    /// How long it ran.
-    pub took: Duration,
-}
-
-/// Runs `holdfast` with these arguments and variables until it ends by itself. Blocks.
-///
-/// # Errors
-/// If it has not ended within this time; it is killed then.
-pub fn serve_until_end(
-    args: &[&str],
-    env: &[(&str, &str)],
-    within: Duration,
-) -> anyhow::Result<Ended> {
-    let program = programs::holdfast()?;
-    let env: Vec<(String, String)> =
-        env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    let dir = tempfile::tempdir()?;
-    let (out, err) = (dir.path().join("out"), dir.path().join("err"));
-    let started = Instant::now();
-    let mut child = command(&program, &env)
-        .args(args)
-        .stdout(File::create(&out)?)
-        .stderr(File::create(&err)?)
-        .spawn()
-        .with_context(|| format!("start {}", program.display()))?;
-    let ended = wait_end(&mut child, within);
-    if ended.is_err() {
-        let _ = child.kill();
-        let _ = child.wait();
-    }
-    let took = started.elapsed();
-    let text = |path| std::fs::read(path).map(|b| String::from_utf8_lossy(&b).into_owned());
-    let (stdout, stderr) = (text(&out)?, text(&err)?);
-    let status =
-        ended.with_context(|| format!("holdfast {}: it said\n{stdout}{stderr}", args.join(" ")))?;
-    Ok(Ended { code: status.code(), stdout, stderr, took })
-}
-
-fn command(program: &Path, env: &[(String, String)]) -> Command {
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("HOLDFAST_") {
-            command.env_remove(name);
-        }
-    }
-    command.envs(env.iter().map(|(name, value)| (name, value)));
-    command.env("NO_COLOR", "1").stdin(Stdio::null());
-    command
-}
-
-fn wait_end(child: &mut Child, within: Duration) -> anyhow::Result<ExitStatus> {
-    let deadline = Instant::now() + within;
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status);
-        }
-        if Instant::now() >= deadline {
-            bail!("it has not ended within {within:?}");
-        }
-        std::thread::sleep(LOOK_EVERY);
-    }
+/// The arguments of a node on this directory, with the first port for clients and the second for peers.
+pub fn serve_args(dir: &Path, ports: &[Port], flags: &[&str]) -> Vec<String> {
+    let (dir, client, peer) = (dir.to_string_lossy(), ports[0].address(), ports[1].address());
+    let args = ["serve", "--data-dir", &dir, "--client-addr", &client, "--peer-addr", &peer];
+    args.iter().chain(flags).map(|&arg| arg.to_owned()).collect()
 }
 
 fn tail(path: &Path, lines: usize) -> std::io::Result<String> {

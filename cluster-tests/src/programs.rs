@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
 
+use crate::skip::skip;
+
 /// The program under test.
 ///
 /// # Errors
@@ -19,19 +21,18 @@ pub fn holdfast() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast")
 }
 
-/// The program of a released commit, as `scripts/releases` provides it.
-///
-/// # Errors
-/// Why it is missing, for [`skip`](crate::skip()).
-pub fn released(commit: &str) -> Result<PathBuf, String> {
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
+/// The program of a released commit, as `scripts/releases` provides it. If it is missing, this [`skip`]s the test
+/// and returns `None`.
+pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
+    let own = std::env::current_exe()?;
     // The test executable is TARGET/PROFILE/deps/NAME.
-    let target = own.ancestors().nth(3).ok_or("the tests are not in a target directory")?;
+    let target = own.ancestors().nth(3).context("the tests are not in a target directory")?;
     let path = target.join("releases").join(commit).join("holdfast");
-    match path.is_file() {
-        true => Ok(path),
-        false => Err(format!("the release {commit} is missing; scripts/releases --build makes it")),
+    if path.is_file() {
+        return Ok(Some(path));
     }
+    skip(&format!("the release {commit} is missing; scripts/releases --build makes it"))
+        .map(|()| None)
 }
 
 /// The stand-in master of this crate.

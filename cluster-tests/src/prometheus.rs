@@ -27,14 +27,15 @@ impl Prometheus {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/deploy/alerts.yml")
     }
 
-    /// Where `prometheus` or `promtool` is.
-    ///
-    /// # Errors
-    /// Why it is missing, for [`skip`](crate::skip()).
-    pub fn program(name: &str) -> Result<PathBuf, String> {
+    /// Where `prometheus` or `promtool` is. If it is missing, this [`skip`](crate::skip())s the test and returns
+    /// `None`.
+    pub fn program(name: &str) -> anyhow::Result<Option<PathBuf>> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let found = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|it| it.is_file());
-        found.ok_or_else(|| format!("{name} is missing; it is in the package prometheus"))
+        if found.is_none() {
+            crate::skip(&format!("{name} is missing; it is in the package prometheus"))?;
+        }
+        Ok(found)
     }
 
     /// Starts the program, and waits until it has scraped all these endpoints.

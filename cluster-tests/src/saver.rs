@@ -1,15 +1,14 @@
 //! A saver of trees in a process of its own (`src/bin/saver.rs`), and what it saves.
 
-use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::collections::BTreeSet;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::persistence::{Id, Object, Tree};
-use tokio::sync::mpsc;
+use holdfast_client::persistence::{Id, Listed, Object, Tree};
 
+use crate::child::Child;
 use crate::programs;
 
 /// Longest wait for something that it is to say. Far above what it takes: it ends a test that hangs.
@@ -29,12 +28,15 @@ pub fn leaves(round: usize) -> usize {
     if round % WIDE_EVERY == WIDE_EVERY - 1 { 20 } else { 3 }
 }
 
-/// How many leaves a root has, by its metadata.
-///
-/// # Errors
-/// If it is none of ours.
-pub fn leaves_of(metadata: &BTreeMap<String, String>) -> anyhow::Result<usize> {
-    Ok(leaves(metadata.get("round").context("a root says when it was saved")?.parse()?))
+/// The roots of a listing, which must have exactly the leaves that they refer to.
+pub fn roots(listing: &[Listed]) -> anyhow::Result<BTreeSet<Id>> {
+    let (roots, others): (Vec<_>, Vec<_>) = listing.iter().partition(|it| it.class_name == ROOT);
+    let mut expected = 0;
+    for root in &roots {
+        expected += leaves(root.metadata.get("round").context("a root has a round")?.parse()?);
+    }
+    ensure!(others.len() == expected, "{} leaves, and not {expected}", others.len());
+    Ok(roots.iter().map(|root| root.id).collect())
 }
 
 /// What a saver of this name saves in a round.
@@ -77,7 +79,6 @@ fn body(name: &str, round: usize, nth: usize) -> Vec<u8> {
 #[derive(Debug)]
 pub struct SaverProcess {
     child: Child,
-    said: mpsc::UnboundedReceiver<String>,
 }
 
 impl SaverProcess {
@@ -86,24 +87,8 @@ impl SaverProcess {
     /// # Errors
     /// If it has not been built.
     pub fn start(uri: &str, name: &str, count: usize) -> anyhow::Result<SaverProcess> {
-        let program = programs::saver()?;
-        let mut child = Command::new(&program)
-            .args([uri, name, &count.to_string()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .with_context(|| format!("start {}", program.display()))?;
-        let stdout = child.stdout.take().context("its output is a pipe")?;
-        let (send, said) = mpsc::unbounded_channel();
-        // Ends with the process, as its output is closed then.
-        std::thread::spawn(move || {
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if send.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Ok(SaverProcess { child, said })
+        let mut command = Command::new(programs::saver()?);
+        Ok(SaverProcess { child: Child::start(command.args([uri, name, &count.to_string()]))? })
     }
 
     /// What it saves next, once that is acknowledged: the round and the root's id; none when it is done.
@@ -111,7 +96,7 @@ impl SaverProcess {
     /// # Errors
     /// If it ends before it is done, or says nothing for two minutes.
     pub async fn saved(&mut self) -> anyhow::Result<Option<(usize, Id)>> {
-        let said = tokio::time::timeout(SAY_MAX, self.said.recv()).await;
+        let said = tokio::time::timeout(SAY_MAX, self.child.lines.recv()).await;
         let line = said.context("it never said what it saved")?;
         let line = line.context("it ended before it was done")?;
         if line == "done" { Ok(None) } else { parse(&line).map(Some) }
@@ -122,24 +107,8 @@ impl SaverProcess {
     /// # Errors
     /// If it said something else.
     pub async fn kill(&mut self) -> anyhow::Result<Vec<(usize, Id)>> {
-        // An error says that it is gone already, which is what we want.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        let mut rest = Vec::new();
-        while let Some(line) = self.said.recv().await {
-            if line != "done" {
-                rest.push(parse(&line)?);
-            }
-        }
-        Ok(rest)
-    }
-}
-
-impl Drop for SaverProcess {
-    fn drop(&mut self) {
-        // Gone already, or gone now.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let rest = self.child.kill_and_hear().await;
+        rest.iter().filter(|line| *line != "done").map(|line| parse(line)).collect()
     }
 }
 

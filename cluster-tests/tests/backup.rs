@@ -6,55 +6,21 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
-use holdfast_client::{Client, ClientConfig, LockOptions, Slots};
+use holdfast_client::persistence::{Id, Object, Store as _};
+use holdfast_client::{Client, LockOptions, Slots};
 use holdfast_cluster_tests::{
-    Cluster, Ended, HANG, Options, PATIENCE, holdfast, lasting, millis, report, scale,
-    serve_until_end,
+    Cluster, HANG, LONG_TTL, Memory, Options, holdfast, lasting, millis, noise, report, scale,
+    store_at,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use crate::metrics::Exposition;
-use crate::million::{Memory, load};
+use crate::million::load;
 
-/// The limit against hangs for a backup or a restore at full scale.
-const LONG: Duration = Duration::from_secs(240);
-/// Outlives every test.
-const TTL: Duration = Duration::from_secs(3600);
-
-/// Runs a command line; `@` is the directory of the cluster.
-fn run(cluster: &Cluster, line: &str) -> anyhow::Result<Ended> {
-    let line = line.replace('@', &cluster.dir().to_string_lossy());
-    let words: Vec<&str> = line.split(' ').collect();
-    let endpoints = cluster.endpoints().join(",");
-    let env = [("HOLDFAST_ENDPOINTS", &*endpoints), PATIENCE];
-    serve_until_end(&words, &env, scale(LONG, HANG))
-}
-
-fn json(cluster: &Cluster, line: &str) -> anyhow::Result<Value> {
-    let ended = run(cluster, &format!("{line} -o json"))?;
-    ensure!(ended.code == Some(0), "{line}: {ended:?}");
-    Ok(serde_json::from_str(&ended.stdout)?)
-}
-
-fn refused(cluster: &Cluster, line: &str, code: &str) -> anyhow::Result<()> {
-    let ended = run(cluster, line)?;
-    ensure!(ended.stderr.contains(&format!("error[{code}]")), "{line}: {ended:?}");
-    Ok(())
-}
-
-fn store(client: &Client) -> ClusterStore {
-    ClusterStore::new(ClientConfig { call_timeout: HANG, ..ClientConfig::new(client.endpoints()) })
-}
-
-/// Bytes that do not compress.
-fn noise(seed: u64, bytes: usize) -> Vec<u8> {
-    let mut noise = vec![0; bytes];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut noise);
-    noise
-}
+/// The age of a backup that was just taken, at most.
+const AGE_MAX: Duration = Duration::from_secs(240);
 
 fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
     let names =
@@ -66,7 +32,7 @@ fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
 async fn restore(cluster: &Cluster) -> anyhow::Result<Value> {
     cluster.kill_all();
     (0..cluster.size()).try_for_each(|index| std::fs::remove_dir_all(cluster.data_dir(index)))?;
-    let restored = json(cluster, "restore @/file --data-dir @/n1")?;
+    let restored = cluster.json("restore @/file --data-dir @/n1")?;
     (0..cluster.size()).try_for_each(|index| cluster.start_node(index))?;
     cluster.settled().await?;
     Ok(restored)
@@ -81,31 +47,32 @@ async fn numbers(client: &Client) -> anyhow::Result<([u64; 4], Id)> {
     ];
     let [object, master, source] = ids.map(i64::unsigned_abs);
     let fence = client.locks().hold("late", &LockOptions::default()).await?.grant().token;
-    Ok(([object, master, source, fence], store(client).save(&Object::new("Late", "x")).await?))
+    let id = store_at(client.endpoints()).save(&Object::new("Late", "x")).await?;
+    Ok(([object, master, source, fence], id))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
     let client = cluster.client();
-    json(&cluster, "state set poller last 17 --namespace other")?;
-    json(&cluster, "stm put alice 100")?;
+    cluster.json("state set poller last 17 --namespace other")?;
+    cluster.json("stm put alice 100")?;
     let body = noise(0, 3 << 20);
-    let id = store(&client).save(&Object::new("Job", body.clone())).await?;
+    let id = store_at(client.endpoints()).save(&Object::new("Job", body.clone())).await?;
     // It cannot run out, so only the restore can end it.
-    let held =
-        client.locks().hold("nightly", &LockOptions { ttl: TTL, ..Default::default() }).await?;
-    ensure!(json(&cluster, "status")?["last_backup_unix_ms"].is_null());
-    let taken = json(&cluster, "backup @/file --verify")?;
+    let options = LockOptions { ttl: LONG_TTL, ..Default::default() };
+    let held = client.locks().hold("nightly", &options).await?;
+    ensure!(cluster.json("status")?["last_backup_unix_ms"].is_null());
+    let taken = cluster.json("backup @/file --verify")?;
     ensure!(cluster.dir().join("file").metadata()?.permissions().mode() & 0o777 == 0o600);
     let is_shown =
-        async || run(&cluster, "status").ok()?.stdout.contains("last backup").then_some(());
+        async || cluster.run("status").ok()?.stdout.contains("last backup").then_some(());
     cluster.wait("status shows the backup", is_shown).await?;
     let is_measured = async || {
         let metrics = Exposition::of(&cluster, 0).await.ok()?;
         let age = SystemTime::UNIX_EPOCH.elapsed().ok()?.as_secs_f64()
             - metrics.value("holdfast_last_backup_timestamp_seconds")?;
-        (0.0..LONG.as_secs_f64()).contains(&age).then_some(())
+        (0.0..AGE_MAX.as_secs_f64()).contains(&age).then_some(())
     };
     cluster.wait("the metric has its time", is_measured).await?;
 
@@ -118,9 +85,9 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         cluster.same_state().await?;
         // The nodes that have joined have everything, too.
         cluster.kill(0);
-        ensure!(run(&cluster, "state get poller last --namespace other")?.stdout == "17\n");
-        ensure!(json(&cluster, "stm get alice")?["value"] == "100");
-        ensure!(store(&client).load(id).await?.root().body == body);
+        ensure!(cluster.run("state get poller last --namespace other")?.stdout == "17\n");
+        ensure!(cluster.json("stm get alice")?["value"] == "100");
+        ensure!(store_at(client.endpoints()).load(id).await?.root().body == body);
         // The client of the first cluster goes on by itself.
         ensure!(client.locks().list().await?.is_empty());
         let now = numbers(&client).await?;
@@ -139,57 +106,54 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
 async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
     let body = noise(0, 1 << 20);
-    let id = store(&cluster.client()).save(&Object::new("Job", body.clone())).await?;
+    let id = store_at(cluster.endpoints()).save(&Object::new("Job", body.clone())).await?;
     cluster.written_everywhere().await?;
     cluster.kill(2);
     cluster.leader().await?;
-    refused(&cluster, "recover @/n3 --into @/new", "cluster-exists")?;
-    json(&cluster, "state set poller last 17")?;
+    cluster.refused("recover @/n3 --into @/new", 9, "cluster-exists", "")?;
+    cluster.json("state set poller last 17")?;
     cluster.written_everywhere().await?;
     cluster.kill(0);
-    refused(
-        &cluster,
-        &format!("backup @/file --timeout {:?}", lasting(millis(1000))),
-        "no-quorum",
-    )?;
-    refused(&cluster, "backup @/file --data-dir @/n2", "data-dir-in-use")?;
-    json(&cluster, "backup @/file --local --verify")?;
+    let backup = format!("backup @/file --timeout {:?}", lasting(millis(1000)));
+    cluster.refused(&backup, 4, "no-quorum", "")?;
+    cluster.refused("backup @/file --data-dir @/n2", 9, "data-dir-in-use", "")?;
+    cluster.json("backup @/file --local --verify")?;
     cluster.kill(1);
     for dirs in ["@/n2 @/n3", "@/n3 @/n2"] {
-        ensure!(json(&cluster, &format!("recover {dirs}"))?["best"]["node"] == "n2");
+        ensure!(cluster.json(&format!("recover {dirs}"))?["best"]["node"] == "n2");
     }
     // What a killed node has acknowledged is mostly in its log.
-    json(&cluster, "backup @/file --data-dir @/n2")?;
+    cluster.json("backup @/file --data-dir @/n2")?;
     // A second recovery would replace the first, even if that one is out of reach.
-    json(&cluster, "recover @/n2 --into @/first")?;
-    refused(&cluster, "recover @/n3 @/n2 --into @/second", "replaced")?;
-    json(&cluster, "recover @/n2 --into @/second --again")?;
+    cluster.json("recover @/n2 --into @/first")?;
+    cluster.refused("recover @/n3 @/n2 --into @/second", 8, "replaced", "")?;
+    cluster.json("recover @/n2 --into @/second --again")?;
     restore(&cluster).await?;
-    ensure!(run(&cluster, "state get poller last")?.stdout == "17\n");
-    ensure!(store(&cluster.client()).load(id).await?.root().body == body);
+    ensure!(cluster.run("state get poller last")?.stdout == "17\n");
+    ensure!(store_at(cluster.endpoints()).load(id).await?.root().body == body);
     cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_deleted_but_old_backups_of_the_same_cluster() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    refused(&cluster, "backup @/kept --keep 2", "usage")?;
+    cluster.refused("backup @/kept --keep 2", 2, "usage", "")?;
     let dir = cluster.dir().join("kept");
     std::fs::create_dir(&dir)?;
     let others = ["notes", "holdfast-20200101T000000.000Z-000000000001.backup"];
     others.iter().try_for_each(|name| std::fs::write(dir.join(name), "mine"))?;
-    let first = json(&cluster, "backup @/kept --keep 2")?;
-    json(&cluster, "backup @/kept --keep 2")?;
-    refused(&cluster, "backup @/kept --keep 1 --local", "usage")?;
-    json(&cluster, "backup @/kept --local")?;
-    let third = json(&cluster, "backup @/kept --keep 2")?;
+    let first = cluster.json("backup @/kept --keep 2")?;
+    cluster.json("backup @/kept --keep 2")?;
+    cluster.refused("backup @/kept --keep 1 --local", 2, "usage", "")?;
+    cluster.json("backup @/kept --local")?;
+    let third = cluster.json("backup @/kept --keep 2")?;
     ensure!(third["deleted"] == serde_json::json!([first["file"]]), "{third}");
-    refused(&cluster, "backup @/kept/notes", "local-files")?;
-    refused(&cluster, "restore @/kept/notes --verify", "bad-backup")?;
-    refused(&cluster, "recover @/kept", "no-cluster-here")?;
+    cluster.refused("backup @/kept/notes", 9, "local-files", "")?;
+    cluster.refused("restore @/kept/notes --verify", 8, "bad-backup", "")?;
+    cluster.refused("recover @/kept", 2, "no-cluster-here", "")?;
     let file = third["file"].as_str().context("a path")?;
     for used in ["kept", "n1"] {
-        refused(&cluster, &format!("restore {file} --data-dir @/{used}"), "not-empty")?;
+        cluster.refused(&format!("restore {file} --data-dir @/{used}"), 9, "not-empty", "")?;
     }
     ensure!(names(&dir)?.len() == others.len() + 3, "{:?}", names(&dir));
     cluster.finish().await
@@ -199,8 +163,8 @@ async fn nothing_is_deleted_but_old_backups_of_the_same_cluster() -> anyhow::Res
 async fn a_flipped_bit_is_found_and_leaves_no_cluster() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     load(&cluster, scale(10_000, 2_000), 0).await?;
-    store(&cluster.client()).save(&Object::new("Job", noise(0, 200 << 10))).await?;
-    json(&cluster, "backup @/file")?;
+    store_at(cluster.endpoints()).save(&Object::new("Job", noise(0, 200 << 10))).await?;
+    cluster.json("backup @/file")?;
     let (whole, mut random) =
         (std::fs::read(cluster.dir().join("file"))?, StdRng::seed_from_u64(0));
     let flips = scale(200, 12);
@@ -208,11 +172,10 @@ async fn a_flipped_bit_is_found_and_leaves_no_cluster() -> anyhow::Result<()> {
         let mut flipped = whole.clone();
         flipped[random.random_range(0..whole.len())] ^= 1 << random.random_range(0..8);
         std::fs::write(cluster.dir().join("flipped"), flipped)?;
-        let ended = run(&cluster, "restore @/flipped --data-dir @/new")?;
-        ensure!(ended.code == Some(8) && ended.stderr.contains("flipped"), "{ended:?}");
+        cluster.run("restore @/flipped --data-dir @/new")?.fails(8, &["flipped"])?;
     }
     // All those attempts have left the directory usable.
-    json(&cluster, "restore @/file --data-dir @/new")?;
+    cluster.json("restore @/file --data-dir @/new")?;
     report("backup with one bit flipped", format!("{flips} of {flips} refused"));
     cluster.finish().await
 }
@@ -224,7 +187,7 @@ async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     let (keys, bodies_mib) = (scale(1_000_000, 2_000), scale(1024, 64));
     let cluster = Cluster::start(1, Options::default()).await?;
     load(&cluster, keys, 0).await?;
-    let store = store(&cluster.client());
+    let store = store_at(cluster.endpoints());
     for seed in 0..bodies_mib / 8 {
         store.save(&Object::new("Job", noise(seed, 8 << 20))).await?;
     }

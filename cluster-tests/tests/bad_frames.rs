@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_cluster_tests::{Cluster, bound, scale};
+use holdfast_cluster_tests::{Cluster, bound, connect, scale};
 use holdfast_proto::peer::peer_client::PeerClient;
 use holdfast_proto::{peer, v1};
 use tonic::transport::Channel;
@@ -21,7 +21,7 @@ const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_that_are_no_http2_end_the_connection() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let before = Standing::of(&cluster).await?;
+    let before = Unchanged::of(&cluster).await?;
     for port in ports(&cluster) {
         for (what, bytes) in garbage() {
             tokio::task::spawn_blocking({
@@ -37,7 +37,7 @@ async fn bytes_that_are_no_http2_end_the_connection() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_that_break_off_or_say_nothing_do_no_harm() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let before = Standing::of(&cluster).await?;
+    let before = Unchanged::of(&cluster).await?;
     let mut silent = Vec::new();
     for port in ports(&cluster) {
         for end in 0..=PREFACE.len() {
@@ -62,7 +62,7 @@ async fn connections_that_break_off_or_say_nothing_do_no_harm() -> anyhow::Resul
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_that_make_no_sense_get_an_error() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let before = Standing::of(&cluster).await?;
+    let before = Unchanged::of(&cluster).await?;
     for index in 0..cluster.size() {
         let channel = connect(&cluster.endpoint(index)).await?;
         // A message of another type: field 1 is a number where a message is expected.
@@ -90,7 +90,7 @@ async fn calls_that_make_no_sense_get_an_error() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_on_the_peer_port_are_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
-    let before = Standing::of(&cluster).await?;
+    let before = Unchanged::of(&cluster).await?;
     let leader = cluster.leader().await?;
     let status = cluster.status(leader).await?;
     // Were it believed, it would end the leader's term.
@@ -125,20 +125,20 @@ async fn strangers_on_the_peer_port_are_refused() -> anyhow::Result<()> {
 }
 
 /// What must not change.
-struct Standing {
+struct Unchanged {
     term: u64,
     revision: u64,
 }
 
-impl Standing {
-    async fn of(cluster: &Cluster) -> anyhow::Result<Standing> {
+impl Unchanged {
+    async fn of(cluster: &Cluster) -> anyhow::Result<Unchanged> {
         let header = cluster.status(cluster.leader().await?).await?.header;
-        Ok(Standing { term: header.term, revision: header.revision })
+        Ok(Unchanged { term: header.term, revision: header.revision })
     }
 
     /// No election, no change, all nodes in good health, and writes reach all of them.
     async fn still(&self, cluster: &Cluster) -> anyhow::Result<()> {
-        let now = Standing::of(cluster).await?;
+        let now = Unchanged::of(cluster).await?;
         ensure!(now.term == self.term, "an election: term {} after {}", now.term, self.term);
         ensure!(now.revision == self.revision, "something was written");
         for index in 0..cluster.size() {
@@ -193,10 +193,6 @@ fn is_closed(port: &str, bytes: &[u8]) -> anyhow::Result<()> {
 
 fn is_end(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
-}
-
-async fn connect(endpoint: &str) -> anyhow::Result<Channel> {
-    Ok(Channel::from_shared(format!("http://{endpoint}"))?.connect().await?)
 }
 
 /// The error with which a call of that path and message ends.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, ClientConfig, State};
 use holdfast_cluster_tests::{
-    Cluster, Ended, HANG, Options, bound, holdfast, is_timed, serve_until_end, timed, wait_for,
+    Cluster, Ended, HANG, Options, bound, holdfast, is_timed, run_holdfast, timed, wait_for,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -22,7 +22,7 @@ fn bench(home: &Path, args: &[&str]) -> anyhow::Result<Ended> {
     let places = [("XDG_STATE_HOME", home.as_ref()), ("XDG_DATA_HOME", home.as_ref())];
     let mut all = vec!["bench"];
     all.extend(args);
-    serve_until_end(&all, &places, HANG)
+    run_holdfast(&all, &places, HANG)
 }
 
 fn number(value: &Value) -> anyhow::Result<f64> {

@@ -71,8 +71,7 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
 
     // It was the snapshot that it keeps: a restart finds it, and what came after.
     cluster.same_state().await?;
-    cluster.kill(away);
-    cluster.start_node(away)?;
+    cluster.restart(away)?;
     cluster.settled().await?;
     let status = cluster.status(away).await?;
     ensure!(status.snapshots_installed == 0, "it needed another one: {status:?}");
@@ -110,8 +109,7 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     cluster.start_node(old.context("four nodes run")?)?;
 
     // Joining again, as a restart does, changes nothing.
-    cluster.kill(joined);
-    cluster.start_node(joined)?;
+    cluster.restart(joined)?;
     cluster.settled().await?;
     ensure!(client.cluster().members().await?.members.len() == 4);
     cluster.finish().await
@@ -123,13 +121,7 @@ fn log_keep() -> u64 {
 }
 
 async fn small_logs() -> anyhow::Result<Cluster> {
-    let args = [
-        "--snapshot-every-entries".to_owned(),
-        (4 * log_keep()).to_string(),
-        "--log-keep-entries".to_owned(),
-        log_keep().to_string(),
-    ];
-    Cluster::start(3, Options { args: args.to_vec(), ..Options::default() }).await
+    Cluster::start(3, Options::default().with_short_log((4 * log_keep(), log_keep()))).await
 }
 
 /// Writes so many values one after another from each of two clients: an entry holds at most one of

@@ -48,14 +48,8 @@ async fn a_node_keeps_committed_entries_from_a_leader_that_lacks_them() -> anyho
     ensure!(cluster.log(leader)?.contains("sending n3 a snapshot"), "it was sent entries");
 
     cluster.kill_all();
-    let (kept, recovered) = (cluster.data_dir(WITNESS), cluster.data_dir(0));
-    fs::remove_dir_all(&recovered)?;
-    cluster.succeed(&[
-        "recover",
-        &kept.to_string_lossy(),
-        "--into",
-        &recovered.to_string_lossy(),
-    ])?;
+    fs::remove_dir_all(cluster.data_dir(0))?;
+    cluster.ok("recover @/n3 --into @/n1")?;
     cluster.start_node(0)?;
     let objects = cluster.client().state().list_objects().await?;
     let is_first = objects.iter().all(|object| object.name.starts_with("first"));

@@ -70,11 +70,6 @@ async fn answer_pings(mut stream: TcpStream) -> std::io::Result<()> {
     }
 }
 
-/// Waits until node `index` has logged this.
-async fn logged(cluster: &Cluster, index: usize, text: &str) -> anyhow::Result<()> {
-    cluster.wait(text, async || cluster.log(index).ok()?.contains(text).then_some(())).await
-}
-
 /// How much of one core a process takes, over two seconds.
 async fn share_of_core(pid: u32) -> anyhow::Result<f64> {
     let (before, begin) = (cpu_time(&[pid])?, Instant::now());
@@ -96,7 +91,7 @@ async fn silent_connections_end_and_a_leader_goes_on_meanwhile() -> anyhow::Resu
     for _ in 0..SILENT {
         silent.push(TcpStream::connect(&endpoint).await?);
     }
-    logged(&cluster, leader, "client connections are open (the limit)").await?;
+    cluster.logged(leader, "client connections are open (the limit)").await?;
     let share = share_of_core(pid).await?;
     report("leader with 1,100 silent connections", format!("{:.1} % of one core", 100.0 * share));
     ensure!(share < timed(SHARE_MAX, SHARE_UNOPTIMISED_MAX), "{:.1} % of one core", 100.0 * share);
@@ -157,7 +152,7 @@ async fn without_a_free_descriptor_accepting_pauses() -> anyhow::Result<()> {
     let few = Rlimit { current: Some(8), maximum: Some(DESCRIPTORS) };
     let before = prlimit(process, Resource::Nofile, few)?;
     let greeting = tokio::spawn(async move { greet(&endpoint).await });
-    logged(&cluster, 0, "cannot accept client connections for now: ").await?;
+    cluster.logged(0, "cannot accept client connections for now: ").await?;
     let share = share_of_core(pid).await?;
     report("node without a free descriptor", format!("{:.1} % of one core", 100.0 * share));
     prlimit(process, Resource::Nofile, before)?;

@@ -1,20 +1,15 @@
 //! Stopped clusters that are copied to new disks serve again, and trying a copy does not harm the originals.
 //! Disks that went back are noticed. // N1, N12
 
-use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::ensure;
-use holdfast_client::persistence::{ClusterStore, Object, Store as _};
-use holdfast_client::{Client, ClientConfig, LockOptions};
+use holdfast_client::persistence::{Object, Store as _};
+use holdfast_client::{Client, LockOptions};
 use holdfast_cluster_tests::{
-    Cluster, HANG, NodeProcess, Options, PATIENCE, as_flags, ports, serve_until_end,
-    slow_elections, wait_for,
+    Cluster, HANG, LONG_TTL, NodeProcess, Options, as_flags, copy_dir, patient, ports,
+    slow_elections, store_at, wait_for,
 };
-
-/// Outlives every test, so only a fork can end such a lease.
-const TTL: Duration = Duration::from_secs(3600);
 
 // No leader was ever elected among the copies, and the originals then ended as outdated.
 #[tokio::test(flavor = "multi_thread")]
@@ -24,23 +19,22 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     let (client, old) = (cluster.client(), cluster.status(0).await?.header.cluster_id);
     let mut copies = Copies::new(&cluster)?;
     // The copy of n1 is a start older than the others, and lacks the object.
-    stop(&cluster, 0).await?;
-    copy(&cluster.data_dir(0), &cluster.dir().join("copy-0"))?;
+    cluster.stop(0).await?;
+    copy_dir(&cluster.data_dir(0), &cluster.dir().join("copy-0"))?;
     cluster.start_node(0)?;
     cluster.settled().await?;
-    let id = store(&client).save(&Object::new("Job", vec![7; 200 << 10])).await?;
+    let id = store_at(client.endpoints()).save(&Object::new("Job", vec![7; 200 << 10])).await?;
     let _held =
-        client.locks().hold("held", &LockOptions { ttl: TTL, ..Default::default() }).await?;
+        client.locks().hold("held", &LockOptions { ttl: LONG_TTL, ..Default::default() }).await?;
     cluster.kill_all();
     for index in [1, 2] {
-        copy(&cluster.data_dir(index), &cluster.dir().join(format!("copy-{index}")))?;
+        copy_dir(&cluster.data_dir(index), &cluster.dir().join(format!("copy-{index}")))?;
     }
 
     // Two of them wait for the third, and say so.
     copies.nodes[1..].iter_mut().try_for_each(NodeProcess::start)?;
     let says_so = async || {
-        let args = ["status", "--endpoints", &copies.endpoints[1]];
-        let ended = serve_until_end(&args, &[PATIENCE], HANG).ok()?;
+        let ended = cluster.command(&["status", "--endpoints", &copies.endpoints[1]]).ok()?;
         ended.stderr.contains("(n2, n3) wait for n1").then_some(ended)
     };
     let said = wait_for("status names the missing voter", HANG, says_so).await?;
@@ -59,15 +53,14 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     cluster.kill_all();
 
     copies.nodes.iter_mut().try_for_each(NodeProcess::start)?;
-    let config = ClientConfig { call_timeout: HANG, ..ClientConfig::new(copies.endpoints.clone()) };
-    let new = Client::connect_with(config, None);
+    let new = Client::connect_with(patient(copies.endpoints.clone()), None);
     wait_for("the copies are a healthy cluster", HANG, async || {
         let args = ["status", "--endpoints", &copies.endpoints.join(",")];
-        (serve_until_end(&args, &[PATIENCE], HANG).ok()?.code == Some(0)).then_some(())
+        (cluster.command(&args).ok()?.code == Some(0)).then_some(())
     })
     .await?;
     ensure!(new.cluster().status(&copies.endpoints[0]).await?.header.cluster_id != old);
-    ensure!(store(&new).load(id).await?.root().body == vec![7; 200 << 10]);
+    ensure!(store_at(new.endpoints()).load(id).await?.root().body == vec![7; 200 << 10]);
     ensure!(new.locks().list().await?.is_empty(), "a lease has outlived the fork");
     have_risen(numbers(&new, "before").await?, before)?;
 
@@ -87,7 +80,7 @@ async fn two_old_copies_of_three_continue_with_the_data_of_the_unmoved_node() ->
     let (client, old) = (cluster.client(), cluster.status(0).await?.header.cluster_id);
     let copies = [0, 1].map(|index| (index, cluster.dir().join(format!("copy-{index}"))));
     cluster.kill_all();
-    copies.iter().try_for_each(|(index, to)| copy(&cluster.data_dir(*index), to))?;
+    copies.iter().try_for_each(|(index, to)| copy_dir(&cluster.data_dir(*index), to))?;
     (0..3).try_for_each(|index| cluster.start_node(index))?;
     let before = numbers(&client, "before").await?;
     cluster.settled().await?;
@@ -119,9 +112,9 @@ async fn one_moved_voter_of_two_continues_with_the_leader_that_kept_running() ->
     let before = numbers(&client, "before").await?;
     let follower = cluster.follower().await?;
     let (dir, original) = (cluster.data_dir(follower), cluster.dir().join("original"));
-    stop(&cluster, follower).await?;
+    cluster.stop(follower).await?;
     std::fs::rename(&dir, &original)?;
-    copy(&original, &dir)?;
+    copy_dir(&original, &dir)?;
     cluster.start_node_with(follower, &["--moved".to_owned()])?;
     has_forked(&cluster, &old).await?;
     have_risen(numbers(&cluster.client(), "after").await?, before)?;
@@ -135,10 +128,9 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
     cluster.kill(follower);
     std::fs::remove_file(cluster.data_dir(follower).join("HEARD"))?;
-    ensure!(refusal(&cluster, follower)?.contains("HEARD is missing"));
+    cluster.serve_until_end(follower, &[])?.fails(8, &["HEARD is missing"])?;
     cluster.start_node_with(follower, &["--moved".to_owned()])?;
-    let votes = async || cluster.log(follower).ok()?.contains("votes again").then_some(());
-    cluster.wait("it votes again", votes).await?;
+    cluster.logged(follower, "votes again").await?;
 
     let (dir, snapshot) = (cluster.data_dir(leader), cluster.dir().join("snapshot"));
     crate::identity::copy_node(&cluster, leader, &snapshot)?;
@@ -148,7 +140,7 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
     cluster.written_everywhere().await?;
     cluster.written_everywhere().await?;
     cluster.kill(leader);
-    stop(&cluster, follower).await?;
+    cluster.stop(follower).await?;
     // As in a snapshot of the machine, the files that name their own place stay where they are.
     for entry in std::fs::read_dir(&snapshot)? {
         let name = entry?.file_name();
@@ -159,11 +151,7 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
     }
     cluster.start_node(follower)?;
     cluster.wait("the follower is back", async || cluster.status(follower).await.ok()).await?;
-    let said = refusal(&cluster, leader)?;
-    ensure!(
-        said.contains("error[outdated-directory]") && said.contains("its log ends at"),
-        "{said}"
-    );
+    cluster.serve_until_end(leader, &[])?.refused(8, "outdated-directory", "its log ends at")?;
     cluster.finish().await
 }
 
@@ -196,33 +184,11 @@ impl Copies {
     }
 }
 
-fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    ensure!(Command::new("cp").arg("-a").args([from, to]).status()?.success(), "cp");
-    Ok(())
-}
-
-async fn stop(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
-    cluster.term(index)?;
-    cluster.wait_end(index, HANG).await.map(drop)
-}
-
-/// What a node says that is refused for its data.
-fn refusal(cluster: &Cluster, index: usize) -> anyhow::Result<String> {
-    let args = cluster.serve_args(index);
-    let ended = serve_until_end(&args.iter().map(String::as_str).collect::<Vec<_>>(), &[], HANG)?;
-    ensure!(ended.code == Some(8), "{ended:?}");
-    Ok(ended.stderr)
-}
-
 async fn has_forked(cluster: &Cluster, old: &str) -> anyhow::Result<()> {
     let is_new =
         async || cluster.status(0).await.ok().filter(|it| it.header.cluster_id != old && it.ready);
     cluster.wait("the nodes are a new cluster", is_new).await?;
     cluster.settled().await
-}
-
-fn store(client: &Client) -> ClusterStore {
-    ClusterStore::new(ClientConfig { call_timeout: HANG, ..ClientConfig::new(client.endpoints()) })
 }
 
 /// A new id and a new fence.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
 use holdfast_cluster_tests::{
-    Chaos, Cluster, HANG, Kill, Options, Percentiles, is_timed, millis, report, scale, timed,
+    Chaos, Cluster, Kill, Options, Percentiles, is_timed, millis, report, scale, timed,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -15,17 +15,13 @@ use tokio::time::Instant;
 const CLIENTS: usize = 8;
 const KILL_EVERY: Duration = Duration::from_secs(2);
 const DOWN_FOR: Duration = millis(500);
-/// Ends a run at full scale in which the killing makes no progress.
-const RUN_MAX: Duration = Duration::from_secs(300);
 
 // S3 G4 G5
 #[tokio::test(flavor = "multi_thread")]
 async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     let kills_min = scale(20, 3);
     // Snapshots and purges all the time, so that kills meet them, and nodes that come back need one.
-    let args =
-        ["--snapshot-every-entries", scale("300", "60"), "--log-keep-entries", scale("50", "10")];
-    let options = Options { args: args.map(str::to_owned).to_vec(), ..Options::electing() };
+    let options = Options::electing().with_short_log(scale((300, 50), (60, 10)));
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let object = cluster.client().state().get_object_id("counter", "Test").await?;
     let chaos = Chaos::start(cluster.clone(), KILL_EVERY, DOWN_FOR);
@@ -34,7 +30,7 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
         .map(|number| tokio::spawn(count(cluster.client_on(number), object, is_over.clone())))
         .collect();
 
-    cluster_kills(&chaos, kills_min).await?;
+    chaos.wait_for_kills(kills_min).await?;
     over.send_replace(true);
     let mut acknowledged = 0;
     let mut tries = 0;
@@ -113,13 +109,6 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
         format!("{rate:.0} changes/s, {:.1} runs each", runs as f64 / all as f64),
     );
     cluster.finish().await
-}
-
-async fn cluster_kills(chaos: &Chaos, enough: usize) -> anyhow::Result<()> {
-    holdfast_cluster_tests::wait_for("enough kills", scale(RUN_MAX, HANG), || async {
-        (chaos.kills().len() >= enough || !chaos.is_running()).then_some(())
-    })
-    .await
 }
 
 /// Increments until told to stop; returns the acknowledged increments, and how often the new value

@@ -4,14 +4,15 @@
 //! Regression: one flipped bit in the log, and 786 of 1,000 acknowledged writes were left.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::StreamExt as _;
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
 use holdfast_client::{Client, ClientConfig};
-use holdfast_cluster_tests::{HANG, NodeProcess, bound, ports, report, scale, wait_for};
+use holdfast_cluster_tests::{
+    HANG, NodeProcess, bound, copy_dir, patient, ports, report, scale, wait_for,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::Signal;
@@ -45,17 +46,10 @@ struct Node {
 impl Node {
     fn start(data: &Path, how: &str) -> anyhow::Result<Node> {
         let ports = ports::reserve(2)?;
-        let (endpoint, peer) = (ports[0].address(), ports[1].address());
-        let log = data.with_extension("log");
-        let args = ["serve", how, "--data-dir", data.to_str().context("a path of ours")?];
-        let args = args.into_iter().chain(["--client-addr", &endpoint, "--peer-addr", &peer]);
         // Many checkpoints, and purges of the log.
-        let often = ["--snapshot-every-entries=50", "--log-keep-entries=20"];
-        let args = args.chain(often).map(str::to_owned).collect();
-        let mut process = NodeProcess::new(args, Vec::new(), &log)?;
-        process.start()?;
-        let client =
-            Client::connect(ClientConfig { call_timeout: HANG, ..ClientConfig::new([endpoint]) });
+        let flags = [how, "--snapshot-every-entries=50", "--log-keep-entries=20"];
+        let process = NodeProcess::serve(data, &ports, &flags, Vec::new())?;
+        let client = Client::connect(patient(vec![ports[0].address()]));
         Ok(Node { process, client, _ports: ports })
     }
 
@@ -166,9 +160,7 @@ pub(crate) fn names(log: &str, file: &Path) -> bool {
 async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
     let temp = tempfile::tempdir()?;
     let data = temp.path().join("data");
-    let copied =
-        Command::new("cp").args(["-a", "--sparse=always"]).arg(image).arg(&data).status()?;
-    ensure!(copied.success(), "cp");
+    copy_dir(image, &data)?;
     let mut random = StdRng::seed_from_u64(seed);
     let files = files(&data)?;
     // In turn, so that a few cases reach every file.

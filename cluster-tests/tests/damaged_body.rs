@@ -7,12 +7,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::ClientConfig;
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
-use holdfast_cluster_tests::{Cluster, HANG, Options};
+use holdfast_cluster_tests::{Cluster, Options, connect, noise, store_at};
 use holdfast_proto::v1;
 use holdfast_proto::v1::objects_client::ObjectsClient;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -22,16 +20,12 @@ const BODY_BYTES: usize = 300 << 10;
 pub(crate) fn store(cluster: &Cluster, first: usize) -> ClusterStore {
     let mut endpoints = cluster.endpoints();
     endpoints.rotate_left(first);
-    let mut config = ClientConfig::new(endpoints);
-    config.call_timeout = HANG;
-    ClusterStore::new(config)
+    store_at(endpoints)
 }
 
 /// Bytes that differ from object to object.
 pub(crate) fn body(seed: u8) -> Vec<u8> {
-    let mut bytes = vec![0; BODY_BYTES];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
-    bytes
+    noise(seed.into(), BODY_BYTES)
 }
 
 /// The file in a data directory that holds a body, whatever the library has put around it.
@@ -63,13 +57,6 @@ pub(crate) fn damage_at_rest(dir: &Path, bytes: &[u8]) -> anyhow::Result<PathBuf
     Ok(path)
 }
 
-/// Stops a node in good order, so that its stored state has its whole log.
-pub(crate) async fn stop(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
-    cluster.term(index)?;
-    ensure!(cluster.wait_end(index, HANG).await?.success(), "an orderly stop");
-    Ok(())
-}
-
 async fn intact(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<PathBuf> {
     let dir = cluster.data_dir(index);
     cluster.wait("the body is in its file", || async { file_of(&dir, bytes) }).await
@@ -79,7 +66,7 @@ async fn intact(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result
 async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<PathBuf> {
     intact(cluster, index, bytes).await?;
     // After a crash the log would write it again.
-    stop(cluster, index).await?;
+    cluster.stop(index).await?;
     let path = damage_at_rest(&cluster.data_dir(index), bytes)?;
     cluster.start_node(index)?;
     cluster.settled().await?;
@@ -92,8 +79,7 @@ pub(crate) async fn load_from(endpoint: &str, id: Id) -> anyhow::Result<Result<(
 }
 
 async fn load(endpoint: &str, id: Id, local: bool) -> anyhow::Result<Result<(), Status>> {
-    let endpoint = format!("http://{endpoint}");
-    let mut objects = ObjectsClient::new(Channel::from_shared(endpoint)?.connect().await?);
+    let mut objects = ObjectsClient::new(connect(endpoint).await?);
     let read = Some(v1::ReadOptions { local });
     let request = v1::LoadObjectsRequest { ids: vec![id.get()], read, ..Default::default() };
     let mut parts = objects.load_objects(request).await?.into_inner();
@@ -157,9 +143,7 @@ async fn a_damaged_body_is_served_elsewhere_until_it_is_fetched_again() -> anyho
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_body_does_not_travel_in_a_snapshot() -> anyhow::Result<()> {
-    let args = ["--snapshot-every-entries", "60", "--log-keep-entries", "10"];
-    let options = Options { args: args.map(str::to_owned).to_vec(), ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options::default().with_short_log((60, 10))).await?;
     let hit = cluster.follower().await?;
     let id = store(&cluster, hit).save(&Object::new("Job", body(1))).await?;
     damage(&cluster, hit, &body(1)).await?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, HANG, Options, report, scale, skip, timed, wait_for};
+use holdfast_cluster_tests::{Cluster, HANG, Options, report, scale, timed, wait_for};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -53,10 +53,7 @@ async fn a_damaged_node_and_a_late_one_do_not_outvote_the_third_after_a_stop() -
 }
 
 async fn damaged_everywhere(end: End) -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        return skip(&why);
-    }
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
     let mut bed = Bed::make(base, end).await?;
     let cases = scale(500, timed(8, 2));
     let (mut refused, mut failed) = (0, Vec::new());
@@ -81,11 +78,9 @@ impl Bed {
     async fn make(base: &Path, end: End) -> anyhow::Result<Bed> {
         let disk = LoopFs::create(base, DISK_BYTES)?;
         // Many checkpoints, and purges of the log.
-        let often = ["--snapshot-every-entries=50", "--log-keep-entries=20"];
         let options = Options {
-            args: often.map(str::to_owned).to_vec(),
             data_dirs: Some((1..=3).map(|id| disk.path().join(format!("n{id}"))).collect()),
-            ..Options::electing()
+            ..Options::electing().with_short_log((50, 20))
         };
         let cluster = Cluster::start(3, options).await?;
         let (late, client) = (cluster.follower().await?, cluster.client());
@@ -102,8 +97,7 @@ impl Bed {
         }
         if let End::Stopped = end {
             for index in cluster.running() {
-                cluster.term(index)?;
-                ensure!(cluster.wait_end(index, HANG).await?.success(), "an orderly stop");
+                cluster.stop(index).await?;
             }
         }
         cluster.kill_all();

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::{Client, Instance, LeaseHolder, Opened};
+use holdfast_client::{Client, LeaseHolder};
 use holdfast_cluster_tests::{
-    Cluster, HANG, Options, Percentiles, bound, is_timed, millis, released, report, scale,
-    serve_until_end, skip, timed,
+    Cluster, Options, Percentiles, bound, copy_dir, holder, is_timed, millis, released, report,
+    scale, timed,
 };
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -39,11 +39,7 @@ async fn place(cluster: &Cluster, far: Far, round_trip_ms: u64) -> anyhow::Resul
         Far::Leader => (vec![cluster.leader().await?], round_trip_ms.div_ceil(2)),
         Far::Follower => (vec![cluster.follower().await?], round_trip_ms.div_ceil(2)),
     };
-    for node in nodes {
-        let slowed = cluster.network().change(|rules| rules.slow(node as u64 + 1, millis(by)));
-        ensure!(slowed.is_ok(), "{by} ms is too slow");
-    }
-    Ok(())
+    nodes.into_iter().try_for_each(|node| cluster.slow(node, millis(by)))
 }
 
 /// Writes a value and reads it back until it is told to stop; returns how long each pair took.
@@ -66,23 +62,16 @@ async fn work(
     Ok(took)
 }
 
-async fn lease(client: &Client, name: &str) -> anyhow::Result<LeaseHolder> {
-    let ttl = Duration::from_secs(timed(3, 60));
-    match LeaseHolder::open(client, name, &Instance::random(), ttl).await? {
-        Opened::Granted(holder) => Ok(holder),
-        Opened::HeldBy(other) => anyhow::bail!("{name} is taken: {other:?}"),
-    }
-}
-
 /// Works through each node while the delay begins, and for a minute after. Then kills the leader.
 async fn works_and_fails_over(far: Far, round_trip_ms: u64) -> anyhow::Result<()> {
     let cluster = Cluster::start(3, options()).await?;
     let term = cluster.status(cluster.leader().await?).await?.header.term;
     let (stop, stopped) = watch::channel(false);
     let (mut workers, mut leases) = (Vec::new(), Vec::new());
+    let ttl = Duration::from_secs(timed(3, 60));
     for node in 0..3 {
         let (client, name) = (cluster.client_only(node), format!("at-{node}"));
-        leases.push(lease(&client, &name).await?);
+        leases.push(holder(&client, &name, ttl).await?);
         workers.push(tokio::spawn(work(client, name, stopped.clone())));
     }
     place(&cluster, far, round_trip_ms).await?;
@@ -104,7 +93,7 @@ async fn works_and_fails_over(far: Far, round_trip_ms: u64) -> anyhow::Result<()
     client.state().set(object, "key", "1").await?;
     let resumed = killed.elapsed();
     ensure!(client.state().get(object, "key").await?.is_some(), "the write is gone");
-    lease(&client, "after").await?.close().await?;
+    holder(&client, "after", ttl).await?.close().await?;
     let took = Percentiles::of(took);
     let figures = format!("write and read: {took}; kill to first write: {resumed:.2?}");
     report(&format!("{far:?} at {round_trip_ms} ms"), figures);
@@ -187,17 +176,15 @@ async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> 
     let node = cluster.follower().await?;
     let (dir, older) = (cluster.data_dir(node), cluster.dir().join("older"));
     // In good order, so that the state on disk names the members.
-    cluster.term(node)?;
-    cluster.wait_end(node, HANG).await?;
-    ensure!(Command::new("cp").arg("-a").args([&dir, &older]).status()?.success(), "cp");
+    cluster.stop(node).await?;
+    copy_dir(&dir, &older)?;
     cluster.start_node(node)?;
     cluster.settled().await?;
     cluster.kill(node);
     std::fs::remove_dir_all(&dir)?;
     std::fs::rename(&older, &dir)?;
     place(&cluster, Far::All, FARTHEST_MS).await?;
-    let args = [cluster.serve_args(node), vec!["--moved".to_owned()]].concat();
-    let ended = serve_until_end(&args.iter().map(String::as_str).collect::<Vec<_>>(), &[], HANG)?;
+    let ended = cluster.serve_until_end(node, &["--moved"])?;
     ensure!(ended.stderr.contains("error[outdated-directory]"), "{ended:?}");
     ensure!(!is_timed() || !ended.stderr.contains("serves clients"), "{ended:?}");
     cluster.finish().await
@@ -216,18 +203,14 @@ async fn fail_over(cluster: &Cluster, freezes: bool) -> anyhow::Result<Duration>
     }
     through.set(object, "key", "2").await?;
     let took = began.elapsed();
-    cluster.kill(leader);
-    cluster.start_node(leader)?;
+    cluster.restart(leader)?;
     cluster.settled().await?;
     Ok(took)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn near_nodes_fail_over_as_fast_as_in_the_last_release() -> anyhow::Result<()> {
-    let release = match released("1cde42b") {
-        Ok(release) => release,
-        Err(why) => return skip(&why),
-    };
+    let Some(release) = released("1cde42b")? else { return Ok(()) };
     let start = |program| {
         Cluster::start(3, Options { program, hide_endpoints: true, ..Options::electing() })
     };
@@ -256,8 +239,7 @@ async fn the_lead_is_not_moved_to_a_dead_node() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let (leader, dead) = (cluster.leader().await?, cluster.follower().await?);
     cluster.kill(dead);
-    let lost = format!("lost n{}", dead + 1);
-    cluster.wait(&lost, async || cluster.log(leader).ok()?.contains(&lost).then_some(())).await?;
+    cluster.logged(leader, &format!("lost n{}", dead + 1)).await?;
     let moved = cluster.client().cluster().move_lead(Some(dead as u64 + 1)).await;
     let refusal = moved.err().context("it was accepted")?;
     ensure!(refusal.reason() == Some("MEMBER_AWAY"), "{refusal}");

@@ -2,15 +2,13 @@
 //! comes of it.
 
 use std::collections::BTreeSet;
-use std::process::{Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Created, ExclusiveError, ExclusiveOptions};
 use holdfast_cluster_tests::{
-    Cluster, CreatorProcess, HANG, Percentiles, bound, holdfast, lasting, millis, report, scale,
-    timed,
+    Cluster, CreatorProcess, HANG, Percentiles, bound, lasting, millis, report, scale, timed,
 };
 use tokio::time::Instant;
 
@@ -48,7 +46,7 @@ async fn callback_takes_effect_once_though_its_first_creator_dies() -> anyhow::R
             .map(|client| tokio::spawn(call(client.clone(), object, key.clone(), effects.clone())))
             .collect();
         let deadline = Instant::now() + HANG;
-        while probe.line_to_create(object, &key).await? < callers as u64 {
+        while probe.queue_to_create(object, &key).await? < callers as u64 {
             ensure!(Instant::now() < deadline, "not all stand in line");
         }
 
@@ -204,48 +202,4 @@ async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     ensure!(created.is_ok_and(|created| created.created), "the right was free");
     ensure!(began.elapsed() < bound(millis(1000)), "it was not passed on at once");
     cluster.finish().await
-}
-
-// S5 G11: the same from the command line.
-#[tokio::test(flavor = "multi_thread")]
-async fn commands_make_a_value_once() -> anyhow::Result<()> {
-    const COMMANDS: usize = 8;
-    let cluster = Cluster::start_three().await?;
-    let log = cluster.dir().join("effects");
-    let make = format!("echo effect >> {}; sleep 0.3; echo '\"made\"'", log.display());
-    let runs = (0..COMMANDS).map(|_| create(&cluster, "built", &make));
-    let outputs: Vec<Output> =
-        futures::future::join_all(runs).await.into_iter().collect::<anyhow::Result<_>>()?;
-    let said: Vec<_> = outputs
-        .iter()
-        .map(|output| (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned()))
-        .collect();
-    let created = said
-        .iter()
-        .filter(|(code, text)| *code == Some(0) && text.starts_with("created  revision "));
-    let exists = said.iter().filter(|(code, text)| {
-        *code == Some(1) && text.starts_with("exists  revision ") && text.ends_with("\"made\"\n")
-    });
-    ensure!((created.count(), exists.count()) == (1, COMMANDS - 1), "{outputs:?}");
-    ensure!(std::fs::read_to_string(&log)? == "effect\n", "it ran more than once");
-
-    let failing = create(&cluster, "failing", "exit 3").await?;
-    let told = String::from_utf8_lossy(&failing.stderr).into_owned();
-    ensure!(failing.status.code() == Some(1) && told.contains("error[command-failed]"), "{told}");
-    let bad = create(&cluster, "failing", "echo made").await?;
-    let told = String::from_utf8_lossy(&bad.stderr).into_owned();
-    ensure!(bad.status.code() == Some(2) && told.contains("error[not-json]"), "{told}");
-    let good = create(&cluster, "failing", "echo $HOLDFAST_TOKEN").await?;
-    ensure!(good.status.code() == Some(0), "{good:?}");
-    cluster.finish().await
-}
-
-async fn create(cluster: &Cluster, key: &str, command: &str) -> anyhow::Result<Output> {
-    let endpoints = cluster.endpoints().join(",");
-    let output = tokio::process::Command::new(holdfast()?)
-        .args(["state", "create", "demo", key, "--exclusive", "--exec", command])
-        .args(["--ttl", "60s", "--timeout", "60s", "--endpoints", &endpoints])
-        .stdin(Stdio::null())
-        .output();
-    output.await.context("run holdfast")
 }

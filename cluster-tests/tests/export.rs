@@ -1,21 +1,18 @@
-//! Export and import: all rows of one cluster come into an empty one under the same ids, whatever they hold; a
-//! file that is not whole changes nothing.
+//! Export and import: all rows of one cluster come into an empty one under the same ids, whatever they hold.
+//! `transcripts/node/import.txt` has the files that are edited or damaged.
 
 use std::path::Path;
-use std::process::{Output, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
-use holdfast_client::{Claimed, Client, Instance, OpenedLease, Row};
-use holdfast_cluster_tests::{Cluster, Options, holdfast, report, scale};
+use holdfast_client::{Claimed, Client, Row};
+use holdfast_cluster_tests::{Cluster, Ended, HANG, LONG_TTL, Options, User, lease, report, scale};
 use tokio::time::Instant;
 
 const OBJECTS: usize = 10;
 const NAMED: usize = 50;
 /// Writes on their way at a time.
 const IN_FLIGHT: usize = 64;
-const LONG: Duration = Duration::from_secs(3600);
 
 // S7 G11
 #[tokio::test(flavor = "multi_thread")]
@@ -24,18 +21,18 @@ async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()>
     let from = Cluster::start_three().await?;
     let to = Cluster::start(1, Options::default()).await?;
     fill(&from.client(), values).await?;
-    let dir = from.dir();
-    let [there, here, again] = ["there", "here", "again"].map(|name| dir.join(name));
+    let there = from.dir().join("rows");
+    let (here, importing) = (to.dir().join("rows"), format!("state import {}", there.display()));
 
     let began = Instant::now();
-    ok(&run(&from, &["export", path(&there)]).await?)?;
+    from.ok("state export @/rows")?;
     let export = began.elapsed();
     let began = Instant::now();
-    let imported = ok(&run(&to, &["import", path(&there)]).await?)?;
+    let imported = to.ok(&importing)?;
     let import = began.elapsed();
     let all = values + OBJECTS + 2 * NAMED + 2;
     ensure!(imported.contains(&format!("imported  {all} rows, 0 were there")), "{imported}");
-    ok(&run(&to, &["export", path(&here)]).await?)?;
+    to.ok("state export @/rows")?;
     let rows = body(&there)?;
     ensure!(rows == body(&here)?, "the rows differ");
     report(
@@ -49,103 +46,17 @@ async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()>
     );
 
     // Once more changes nothing, also from stdin.
-    let repeated = ok(&run(&to, &["import", path(&there)]).await?)?;
+    let repeated = to.ok(&importing)?;
     ensure!(repeated.contains(&format!("imported  0 rows, {all} were there")), "{repeated}");
-    let piped = format!("cat {} | $0 state import - --timeout 60s $1 $2", path(&there));
-    let endpoints = to.endpoints().join(",");
-    let piped = tokio::process::Command::new("sh")
-        .args(["-c", &piped])
-        .args([holdfast()?.as_os_str(), "--endpoints".as_ref(), endpoints.as_ref()])
-        .output();
-    ok(&piped.await.context("run sh")?)?;
-    ok(&run(&to, &["export", path(&again)]).await?)?;
-    ensure!(body(&again)? == rows, "a repeated import changed something");
+    let piped =
+        format!("cat {} | holdfast state import - --endpoints {}", there.display(), to.endpoint(0));
+    Ended::of(User::new()?.command("sh").args(["-c", &piped]), scale(4 * HANG, HANG))?.ok()?;
+    to.ok("state export @/again")?;
+    ensure!(body(&to.dir().join("again"))? == rows, "a repeated import changed something");
 
     ids_go_on_above(&from.client(), &to.client()).await?;
     from.finish().await?;
     to.finish().await
-}
-
-// S7 G11
-#[tokio::test(flavor = "multi_thread")]
-async fn damaged_and_contradicting_files_are_refused() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
-    fill(&cluster.client(), 100).await?;
-    let file = cluster.dir().join("rows");
-    ok(&run(&cluster, &["export", path(&file)]).await?)?;
-    let whole = std::fs::read(&file)?;
-    let lines = whole.iter().filter(|byte| **byte == b'\n').count();
-
-    let elsewhere = ["import", path(&file), "--namespace", "elsewhere"];
-    let mut flipped = whole.clone();
-    let middle = whole.len() / 2;
-    // A digit of a name or a value, so that only the checksum can tell.
-    let place = middle + whole[middle..].iter().position(u8::is_ascii_digit).context("a digit")?;
-    flipped[place] ^= 1;
-    std::fs::write(&file, &flipped)?;
-    refused(&run(&cluster, &elsewhere).await?, 8, &["error[bad-export]: line "])?;
-    std::fs::write(&file, &whole[..middle])?;
-    let cut = whole[..middle].iter().filter(|byte| **byte == b'\n').count() + 1;
-    let named = format!("error[bad-export]: line {cut} of ");
-    refused(&run(&cluster, &elsewhere).await?, 8, &[&named, "cut short"])?;
-    let last = whole[..whole.len() - 1].iter().rposition(|byte| *byte == b'\n').context("lines")?;
-    std::fs::write(&file, &whole[..=last])?;
-    let named = format!("error[bad-export]: line {lines} of ");
-    refused(&run(&cluster, &elsewhere).await?, 8, &[&named, "cut short"])?;
-    let other = cluster.client().with_namespace("elsewhere");
-    ensure!(other.state().list_objects().await?.is_empty(), "something was imported");
-
-    // Another value stands where the file has one.
-    std::fs::write(&file, &whole)?;
-    let state = cluster.client().state();
-    let object = state.find_object_id("object-3", "Test").await?.context("it was filled")?;
-    state.set(object, "value-13", "\"mine\"").await?;
-    let text = String::from_utf8(whole)?;
-    let line = text.lines().position(|line| line.contains("\"value-13\"")).context("a line")? + 1;
-    let named = format!("error[import-conflict]: line {line} of ");
-    let output = run(&cluster, &["import", path(&file)]).await?;
-    refused(&output, 5, &[&named, "the file has", "the cluster has", "\"mine\""])?;
-    let stands = state.get(object, "value-13").await?.context("it is there")?;
-    ensure!(stands.bytes == b"\"mine\"", "{stands:?}");
-    cluster.finish().await
-}
-
-/// What an editor does to the ends of lines is forgiven, and fifty keys can be written down by hand.
-// S7
-#[tokio::test(flavor = "multi_thread")]
-async fn files_that_people_touched_are_read() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
-    let file = cluster.dir().join("rows");
-    let by_hand: String = (1..=50)
-        .map(|nth| {
-            format!(
-                "{{\"object\": \"demo\", \"key\": \"key-{nth}\", \"json\": [{nth}, \"é\"]}}\r\n"
-            )
-        })
-        .collect();
-    std::fs::write(&file, format!("\u{feff}\r\n{}", by_hand.trim_end()))?;
-    let imported = ok(&run(&cluster, &["import", path(&file)]).await?)?;
-    ensure!(imported == "imported  50 values, 0 were there already\n", "{imported}");
-    ensure!(ok(&run(&cluster, &["get", "demo", "key-50"]).await?)? == "[50, \"é\"]\n");
-    let repeated = ok(&run(&cluster, &["import", path(&file)]).await?)?;
-    ensure!(repeated == "imported  0 values, 50 were there already\n", "{repeated}");
-    std::fs::write(&file, by_hand.replace("key-7\", \"json\": [7", "key-7\", \"json\": [8"))?;
-    let conflict = run(&cluster, &["import", path(&file)]).await?;
-    refused(&conflict, 5, &["error[import-conflict]: line 7 of "])?;
-    std::fs::write(&file, by_hand.replace("\"key-9\",", "\"key-9\""))?;
-    let bad = run(&cluster, &["import", path(&file), "--namespace", "elsewhere"]).await?;
-    refused(&bad, 8, &["error[bad-export]: line 9 of ", "at character", "correct that line"])?;
-
-    ok(&run(&cluster, &["export", path(&file)]).await?)?;
-    let whole = std::fs::read_to_string(&file)?;
-    let edited = format!("\u{feff}{}", whole.trim_end().replace('\n', "\r\n\r\n"));
-    std::fs::write(&file, edited)?;
-    ok(&run(&cluster, &["import", path(&file), "--namespace", "copy"]).await?)?;
-    let utf16: Vec<u8> = whole.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    std::fs::write(&file, utf16)?;
-    let named = run(&cluster, &["import", path(&file), "--namespace", "other"]).await?;
-    refused(&named, 8, &["line 1 of ", "UTF-16", "iconv"])?;
-    cluster.finish().await
 }
 
 /// Masters, change sources, objects and so many values, of all sorts; some of it leased and claimed.
@@ -158,8 +69,7 @@ async fn fill(client: &Client, values: usize) -> anyhow::Result<()> {
             sources.set_group(source, Some("project")).await?;
         }
     }
-    let opened = client.masters().open_lease("leased", &Instance::random(), LONG).await?;
-    let OpenedLease::Granted(lease) = opened else { anyhow::bail!("{opened:?}") };
+    let lease = lease(client, "leased", LONG_TTL).await?;
     let claimed = sources.find_id("claimed").await?;
     let granted = sources.claim(lease.id, claimed).await?;
     ensure!(matches!(granted, Claimed::Granted { .. }), "{granted:?}");
@@ -224,31 +134,4 @@ fn body(file: &Path) -> anyhow::Result<String> {
     let (_, rest) = text.split_once('\n').context("a first line")?;
     let (rows, _) = rest.trim_end().rsplit_once('\n').context("a last line")?;
     Ok(rows.to_owned())
-}
-
-fn path(path: &Path) -> &str {
-    path.to_str().expect("temporary directories have plain names")
-}
-
-async fn run(cluster: &Cluster, args: &[&str]) -> anyhow::Result<Output> {
-    let endpoints = cluster.endpoints().join(",");
-    let output = tokio::process::Command::new(holdfast()?)
-        .arg("state")
-        .args(args)
-        .args(["--timeout", "60s", "--endpoints", &endpoints])
-        .stdin(Stdio::null())
-        .output();
-    output.await.context("run holdfast")
-}
-
-fn ok(output: &Output) -> anyhow::Result<String> {
-    ensure!(output.status.success(), "{output:?}");
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-fn refused(output: &Output, code: i32, says: &[&str]) -> anyhow::Result<()> {
-    let told = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(code), "{output:?}");
-    ensure!(says.iter().all(|text| told.contains(text)), "{told} does not say {says:?}");
-    Ok(())
 }

@@ -168,9 +168,7 @@ async fn all_nodes_down_and_up_again() -> anyhow::Result<()> {
         }
         cluster.kill_all();
         let started = Instant::now();
-        for node in 0..cluster.size() {
-            cluster.start_node(node)?;
-        }
+        (0..cluster.size()).try_for_each(|node| cluster.start_node(node))?;
         // A client of its own: one that was there before avoids nodes that were gone for a while.
         let state = cluster.client().state();
         state.set(object, &format!("{round}-again"), "1").await?;

@@ -9,7 +9,7 @@ use futures::TryStreamExt as _;
 use holdfast_client::persistence::{FilesystemStore, Filter, Id, Listed, Store as _};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
 use holdfast_cluster_tests::saver::{self, SaverProcess};
-use holdfast_cluster_tests::{report, scale, skip};
+use holdfast_cluster_tests::{report, scale};
 
 /// Sparse: only what is written takes space.
 const DISK_BYTES: u64 = 1 << 30;
@@ -21,10 +21,7 @@ const ACKS: usize = 45;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_trees_survive_power_cuts() -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        return skip(&why);
-    }
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
     let mut disks = [LoopFs::create(base, DISK_BYTES)?];
     let path = disks[0].path().join("site/objects");
     let cuts = scale(20, 3);
@@ -34,7 +31,8 @@ async fn acknowledged_trees_survive_power_cuts() -> anyhow::Result<()> {
         let saved = save_until(ACKS, &path, cut, || loopfs::cut(&disks)).await?;
         disks[0].reboot()?;
         let store = FilesystemStore::new(&path);
-        let (roots, leaves) = all(&store).await?;
+        let all: Vec<Listed> = store.records(Filter::default()).try_collect().await?;
+        let roots = saver::roots(&all)?;
         for id in &roots {
             saver::check(&store.load(*id).await?).with_context(|| format!("cut {cut}"))?;
         }
@@ -43,7 +41,8 @@ async fn acknowledged_trees_survive_power_cuts() -> anyhow::Result<()> {
             ensure!(given_out.insert(*id), "cut {cut}: {id} was given out twice");
         }
         (acknowledged, others) = (acknowledged + saved.len(), others + roots.len() - saved.len());
-        for id in roots.iter().chain(&leaves) {
+        // Roots go before their leaves.
+        for id in roots.iter().chain(all.iter().map(|it| &it.id).filter(|id| !roots.contains(id))) {
             store.remove(*id).await?;
         }
     }
@@ -80,16 +79,4 @@ async fn save_until(
         saved.extend(saver.kill().await?.into_iter().map(|(_, id)| id));
     }
     Ok(saved)
-}
-
-/// The roots, with as many leaves as they have.
-async fn all(store: &FilesystemStore) -> anyhow::Result<(BTreeSet<Id>, Vec<Id>)> {
-    let all: Vec<Listed> = store.records(Filter::default()).try_collect().await?;
-    let (roots, leaves): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|listed| listed.class_name == saver::ROOT);
-    let of_roots = roots.iter().map(|root| saver::leaves_of(&root.metadata));
-    let expected: usize = of_roots.sum::<anyhow::Result<usize>>()?;
-    ensure!(leaves.len() == expected, "{} leaves, and not {expected}", leaves.len());
-    let ids = |all: Vec<Listed>| all.into_iter().map(|listed| listed.id).collect::<Vec<_>>();
-    Ok((ids(roots).into_iter().collect(), ids(leaves)))
 }

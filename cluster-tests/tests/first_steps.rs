@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_client::Credential;
 use holdfast_cluster_tests::{
-    Cluster, Ended, HANG, NodeProcess, Options, PATIENCE, as_flags, http, machines, ports,
-    serve_until_end, wait_for, without_elections,
+    Cluster, Ended, HANG, NodeProcess, Options, PATIENCE, as_flags, connect, http, machines, ports,
+    run_holdfast, wait_for, without_elections,
 };
 
 const MOUNTED: &str = "is the disk mounted?";
@@ -28,12 +28,9 @@ fn refused(
     let mut args = cluster.serve_args(index);
     let id = args.iter().position(|arg| arg == "--node-id").context("an id")?;
     args.drain(id..id + 2);
-    let args: Vec<&str> = args.iter().map(String::as_str).chain(flags.iter().copied()).collect();
-    ends_with(
-        &serve_until_end(&args, &[("NOTIFY_SOCKET", &path.to_string_lossy())], HANG)?,
-        code,
-        says,
-    )?;
+    args.extend(flags.iter().map(|&flag| flag.to_owned()));
+    let ended = run_holdfast(&args, &[("NOTIFY_SOCKET", &path.to_string_lossy())], HANG)?;
+    ends_with(&ended, code, says)?;
     manager.set_nonblocking(true)?;
     ensure!(manager.recv(&mut [0; 64]).is_err(), "the unit has started before {code}");
     Ok(())
@@ -67,16 +64,10 @@ fn without_its_disk(cluster: &Cluster, index: usize, unit: &str) -> anyhow::Resu
     refused(cluster, index, &["--join", &living.join(",")], unit, MOUNTED)?;
     wipe(cluster, index)?;
     cluster.succeed(&["form", "--data-dir", &dir.to_string_lossy()])?;
-    let secure = cluster.credential().map(|_| "--secure");
+    let flags = [&join[..], cluster.credential().map(|_| "--secure").as_slice()].concat();
     // A unit is started more than once.
     for _ in 0..2 {
-        refused(
-            cluster,
-            index,
-            &[&join[..], secure.as_slice()].concat(),
-            "foreign-cluster",
-            MOUNTED,
-        )?;
+        refused(cluster, index, &flags, "foreign-cluster", MOUNTED)?;
     }
     Ok(())
 }
@@ -85,20 +76,7 @@ fn without_its_disk(cluster: &Cluster, index: usize, unit: &str) -> anyhow::Resu
 async fn a_node_that_waits_to_join_is_alive_and_not_ready() -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(4)?);
     let start = |name: &str, nth: usize, more: &[&str]| {
-        let (data, log) = (dir.path().join(name), dir.path().join(format!("{name}.log")));
-        let (client, peer) = (ports[nth].address(), ports[nth + 1].address());
-        let args = [
-            "serve",
-            "--data-dir",
-            &data.to_string_lossy(),
-            "--client-addr",
-            &client,
-            "--peer-addr",
-            &peer,
-        ];
-        let args = args.iter().chain(more).map(|&arg| arg.to_owned()).collect();
-        let mut node = NodeProcess::new(args, without_elections(), &log)?;
-        node.start().map(|()| node)
+        NodeProcess::serve(&dir.path().join(name), &ports[nth..], more, without_elections())
     };
     let (first, own) = (ports[0].address(), ports[2].address());
     let waiting = start("waiting", 2, &["--join", &first])?;
@@ -114,8 +92,7 @@ async fn a_node_that_waits_to_join_is_alive_and_not_ready() -> anyhow::Result<()
     ensure!(page.body.contains("waits to join"), "{page:?}");
 
     // A call waits for the node, on the same connection.
-    let channel =
-        tonic::transport::Channel::from_shared(format!("http://{own}"))?.connect().await?;
+    let channel = connect(&own).await?;
     let mut asked = holdfast_proto::v1::cluster_client::ClusterClient::new(channel);
     let early =
         tokio::spawn(async move { asked.status(holdfast_proto::v1::StatusRequest {}).await });
@@ -130,7 +107,7 @@ async fn a_node_that_waits_to_join_is_alive_and_not_ready() -> anyhow::Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secured_cluster_outlives_its_first_node_and_gets_no_twin() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, Options { secured: true, ..Options::default() }).await?;
+    let cluster = Cluster::start_secured(3).await?;
     let (admin, copy) = (cluster.data_dir(0).join("admin.credential"), cluster.dir().join("copy"));
     let names_all = async || {
         (Credential::read(&admin).ok()?.file().endpoints == cluster.endpoints()).then_some(())
@@ -140,8 +117,7 @@ async fn a_secured_cluster_outlives_its_first_node_and_gets_no_twin() -> anyhow:
     cluster.succeed(&["members", "lead", "n2"])?;
     cluster.kill(0);
     let set = ["state", "set", "a", "b", "1", "--credential", &copy.to_string_lossy()];
-    let ended = serve_until_end(&set, &[PATIENCE], HANG)?;
-    ensure!(ended.code == Some(0), "{ended:?}");
+    run_holdfast(&set, &[PATIENCE], HANG)?.ok()?;
 
     cluster.use_credential(&copy)?;
     without_its_disk(&cluster, 0, "not-invited")?;
@@ -163,7 +139,7 @@ async fn no_unit_starts_on_a_directory_that_is_refused() -> anyhow::Result<()> {
 async fn a_far_node_joins_and_forms_nothing_without_its_disk() -> anyhow::Result<()> {
     let cluster =
         Cluster::start(2, Options { secured: true, network: true, ..Options::default() }).await?;
-    cluster.network().change(|rules| rules.slow(3, Duration::from_millis(150)).unwrap());
+    cluster.slow(2, Duration::from_millis(150))?;
     let far = cluster.join()?;
     cluster.settled().await?;
     cluster.kill(far);
@@ -174,20 +150,14 @@ async fn a_far_node_joins_and_forms_nothing_without_its_disk() -> anyhow::Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_only_joined_says_that_nobody_finds_it() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options { secured: true, ..Options::default() }).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let (ports, dir, line) = (ports::reserve(4)?, cluster.dir().join("new"), cluster.invite(&[])?);
-    let [client, peer, other_client, other_peer] = [0, 1, 2, 3].map(|nth| ports[nth].address());
-    let dir = ["--data-dir", &dir.to_string_lossy()];
-    let join = ["join", &line, "--no-start", "--client-addr", &client, "--peer-addr", &peer];
-    let joined = cluster.succeed(&[&join[..], &dir].concat())?;
-    ensure!(
-        joined.stderr.contains(&format!("holdfast serve --client-addr {client}")),
-        "{joined:?}"
-    );
-    let serve = ["serve", "--client-addr", &other_client, "--peer-addr", &other_peer];
-    let args = serve.iter().chain(&dir).map(|&arg| arg.to_owned()).collect();
-    let mut node = NodeProcess::new(args, without_elections(), &cluster.dir().join("new.log"))?;
-    node.start()?;
+    let (client, peer) = (ports[0].address(), ports[1].address());
+    let flags = format!("--no-start --data-dir @/new --client-addr {client} --peer-addr {peer}");
+    let joined = cluster.run(&format!("join {line} {flags}"))?;
+    let advises = joined.stderr.contains(&format!("holdfast serve --client-addr {client}"));
+    ensure!(joined.code == Some(0) && advises, "{joined:?}");
+    let node = NodeProcess::serve(&dir, &ports[2..], &[], without_elections())?;
     let says =
         async || node.tail(20).contains("the --client-addr that it joined with").then_some(());
     cluster.wait("it says so", says).await?;
@@ -222,8 +192,6 @@ fn a_member_without_its_address_says_so() -> anyhow::Result<()> {
         ensure!(said.success, "{}", said.text);
 
         second.serve(&steady)?;
-        let written = first.holdfast(&["state", "set", "a", "b", "1"])?;
-        ensure!(written.code == Some(0), "{written:?}");
-        Ok(())
+        first.holdfast(&["state", "set", "a", "b", "1"])?.ok().map(drop)
     })
 }

@@ -1,12 +1,11 @@
 //! No allowed call ends a cluster on small disks, and a node starts on a disk without a free byte. // G9
 
 use std::fs::File;
-use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, Options, bytes_below, report, scale, skip};
+use holdfast_cluster_tests::{Cluster, Options, bytes_below, report, scale};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
@@ -74,10 +73,7 @@ fn fill_inodes(disk: &LoopFs) -> anyhow::Result<()> {
 
 /// A cluster with a small disk for each node; `None` if the test must be skipped.
 async fn start(size: usize) -> anyhow::Result<Option<(Vec<LoopFs>, Cluster)>> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        return skip(&why).map(|()| None);
-    }
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(None) };
     let disks = (0..size).map(|_| LoopFs::create_for(base, DISK, 1024));
     let disks = disks.collect::<anyhow::Result<Vec<_>>>()?;
     let data_dirs = Some(disks.iter().map(|disk| disk.path().join("data")).collect());
@@ -171,8 +167,7 @@ async fn the_log_keeps_its_limit_across_restarts() -> anyhow::Result<()> {
         for write in 0..writes {
             ensure!(values.set(0, start * writes + write).await?, "there is room");
         }
-        cluster.kill(0);
-        cluster.start_node(0)?;
+        cluster.restart(0)?;
     }
     cluster.leader().await?;
     let log = cluster.data_dir(0).join("raft-log");

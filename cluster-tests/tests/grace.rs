@@ -8,8 +8,8 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use holdfast_client::{BootTime, Claimed, Client, Instance, LeaseHolder, Loss, Opened};
 use holdfast_cluster_tests::{
-    Cluster, Event, HANG, Options, Percentiles, Proxy, StandIn, StandInOptions, bound, is_timed,
-    lasting, millis, report, scale, timed, wait_for,
+    Cluster, Event, HANG, LONG_TTL, Options, Percentiles, StandIn, StandInOptions, bound, connect,
+    holder, is_timed, lasting, millis, report, scale, timed, wait_for,
 };
 use holdfast_proto::v1;
 use holdfast_proto::v1::masters_client::MastersClient;
@@ -17,14 +17,12 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
-/// A lease that no test outlives.
-const LONG: Duration = Duration::from_secs(600);
 /// From the end of a lease to the grant at its heir.
 const TAKE_OVER_MAX: Duration = millis(350);
 
 /// Far longer than a test waits: a lease that ends sooner has been shrunk.
 fn ttl() -> Duration {
-    timed(Duration::from_secs(60), LONG)
+    timed(Duration::from_secs(60), LONG_TTL)
 }
 
 // M6
@@ -34,7 +32,7 @@ async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<(
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
-    let heir = holder(&client, "heir", LONG, Duration::ZERO).await?;
+    let heir = holder(&client, "heir", LONG_TTL).await?;
     let mut took = Vec::new();
     for round in 0..scale(20, timed(2, 1)) {
         let options = StandInOptions {
@@ -44,7 +42,7 @@ async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<(
             ..StandInOptions::new(&format!("owner-{round}"), cluster.endpoints())
         };
         let mut owner = StandIn::start(&options)?;
-        owner.next("all granted", HANG, all_granted).await?;
+        owner.all_granted().await?;
         if !owner.seen().contains(&Event::Attached) {
             owner.next("attached", HANG, attached_event).await?;
         }
@@ -73,16 +71,13 @@ async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Res
     let client = cluster.client();
     let kept = Kept::begin(&client, &client, grace).await?;
     for node in 0..cluster.size() {
-        cluster.term(node)?;
-        let status = cluster.wait_end(node, HANG).await?;
-        ensure!(status.success(), "n{node}: {status}");
+        cluster.stop(node).await?;
         cluster.start_node(node)?;
         cluster.settled().await?;
         ensure!(kept.holder.is_live(), "lost while n{node} was stopped and started");
     }
     for node in 0..cluster.size() {
-        cluster.kill(node);
-        cluster.start_node(node)?;
+        cluster.restart(node)?;
         cluster.settled().await?;
         ensure!(kept.holder.is_live(), "lost while n{node} was killed and started");
     }
@@ -99,8 +94,8 @@ async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()
     let grace = lasting(Duration::from_secs(2));
     let options = Options { hide_endpoints: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
-    let proxies = proxies(&cluster).await?;
-    let behind = cluster.client_with(|config| config.endpoints = addresses(&proxies));
+    let proxies = cluster.proxies().await?;
+    let behind = cluster.client_behind(&proxies);
     let kept = Kept::begin(&cluster.client(), &behind, grace).await?;
     for round in 0..scale(6, 1) {
         for (nth, proxy) in proxies.iter().enumerate() {
@@ -129,12 +124,12 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, options).await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
-    let heir = holder(&client, "heir", LONG, Duration::ZERO).await?;
+    let heir = holder(&client, "heir", LONG_TTL).await?;
     let mut leads = Vec::new();
     for round in 0..scale(21, 3) {
-        let proxies = proxies(&cluster).await?;
-        let behind = cluster.client_with(|config| config.endpoints = addresses(&proxies));
-        let owner = holder(&behind, &format!("owner-{round}"), ttl(), grace).await?;
+        let proxies = cluster.proxies().await?;
+        let behind = cluster.client_behind(&proxies);
+        let owner = with_grace(&behind, &format!("owner-{round}"), grace).await?;
         let claimed = owner.claim(source).await?;
         ensure!(matches!(claimed, Claimed::Granted { .. }), "{claimed:?}");
         attached(&owner, grace).await?;
@@ -178,8 +173,7 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_has_4096_attached_leases_and_no_more() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    let endpoint = format!("http://{}", cluster.endpoint(0));
-    let channel = Channel::from_shared(endpoint)?.connect().await?;
+    let channel = connect(&cluster.endpoint(0)).await?;
     let reason = |answer: Result<_, Status>| {
         let status = answer.err().context("refused")?;
         let info = status.get_details_error_info().context("it says why")?;
@@ -235,7 +229,7 @@ struct Kept {
 impl Kept {
     async fn begin(client: &Client, behind: &Client, grace: Duration) -> anyhow::Result<Kept> {
         let source = client.change_sources().find_id("kept").await?;
-        let holder = holder(behind, "keeper", ttl(), grace).await?;
+        let holder = with_grace(behind, "keeper", grace).await?;
         let Claimed::Granted { token } = holder.claim(source).await? else { bail!("it was free") };
         attached(&holder, grace).await?;
         Ok(Kept { holder, client: client.clone(), source, token })
@@ -255,14 +249,8 @@ impl Kept {
     }
 }
 
-async fn holder(
-    client: &Client,
-    name: &str,
-    ttl: Duration,
-    grace: Duration,
-) -> anyhow::Result<LeaseHolder> {
-    let instance = Instance::random();
-    match LeaseHolder::open_with_grace(client, name, &instance, ttl, grace).await? {
+async fn with_grace(client: &Client, name: &str, grace: Duration) -> anyhow::Result<LeaseHolder> {
+    match LeaseHolder::open_with_grace(client, name, &Instance::random(), ttl(), grace).await? {
         Opened::Granted(holder) => Ok(holder),
         Opened::HeldBy(by) => bail!("the lease of {name} is taken: {by:?}"),
     }
@@ -276,22 +264,6 @@ pub(crate) async fn attached(holder: &LeaseHolder, grace: Duration) -> anyhow::R
     })
     .await?;
     wait_for("it answers", HANG, || async { (holder.lost_at() > first).then_some(()) }).await
-}
-
-async fn proxies(cluster: &Cluster) -> anyhow::Result<Vec<Proxy>> {
-    let mut proxies = Vec::new();
-    for endpoint in cluster.endpoints() {
-        proxies.push(Proxy::start(&endpoint).await?);
-    }
-    Ok(proxies)
-}
-
-fn addresses(proxies: &[Proxy]) -> Vec<String> {
-    proxies.iter().map(Proxy::address).collect()
-}
-
-fn all_granted(event: &Event) -> Option<()> {
-    matches!(event, Event::AllGranted { .. }).then_some(())
 }
 
 fn attached_event(event: &Event) -> Option<()> {

@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{
-    Change, Claimed, Client, Event, Instance, LeaseHolder, Opened, Watch, WatchFilter, WatchOptions,
-};
+use anyhow::{Context as _, ensure};
+use holdfast_client::{Change, Claimed, Client, Event, Watch, WatchFilter, WatchOptions};
 use holdfast_cluster_tests::{
-    Chaos, Cluster, Event as Said, HANG, Options, StandIn, StandInOptions, is_timed, millis,
-    report, scale, timed,
+    Chaos, Cluster, Event as Said, HANG, LONG_TTL, Options, StandIn, StandInOptions, holder,
+    is_timed, millis, report, scale, timed,
 };
 
 const GROUPS: usize = 3;
@@ -88,7 +86,7 @@ async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> 
     let chaos = Chaos::start(cluster.clone(), millis(2500), millis(700));
     let mut owner = stand_in(&cluster, 0, &all)?;
     let mut lease = owner.next("its lease", HANG, opened).await?;
-    owner.next("all granted", HANG, all_granted).await?;
+    owner.all_granted().await?;
     let mut round = 0;
     while round < rounds || (chaos.kills().is_empty() && chaos.is_running()) {
         round += 1;
@@ -99,13 +97,13 @@ async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> 
         if !is_timed() {
             client.masters().close_lease(lease).await?;
         }
-        heir.next("all granted", HANG, all_granted).await?;
+        heir.all_granted().await?;
         (owner, lease) = (heir, heirs_lease);
     }
     owner.kill();
     let kills = chaos.stop().await?;
     // A change that ends the watch.
-    let end = holder(&client).await?;
+    let end = holder(&client, "end", LONG_TTL).await?;
     let claimed = end.claim(last).await?;
     ensure!(matches!(claimed, Claimed::Granted { .. }), "{claimed:?}");
     let seen = tokio::time::timeout(HANG, reader).await.context("the watch goes on")???;
@@ -152,17 +150,6 @@ fn stand_in(cluster: &Cluster, round: usize, sources: &[i64]) -> anyhow::Result<
         sources: sources.to_vec(),
         ..StandInOptions::new(&name, cluster.endpoints())
     })
-}
-
-async fn holder(client: &Client) -> anyhow::Result<LeaseHolder> {
-    match LeaseHolder::open(client, "end", &Instance::random(), 10 * HANG).await? {
-        Opened::Granted(holder) => Ok(holder),
-        Opened::HeldBy(by) => bail!("{by:?}"),
-    }
-}
-
-fn all_granted(event: &Said) -> Option<()> {
-    matches!(event, Said::AllGranted { .. }).then_some(())
 }
 
 fn opened(event: &Said) -> Option<u64> {

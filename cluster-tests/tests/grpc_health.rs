@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_cluster_tests::{Cluster, Options, bound, http, millis, wait_for};
+use holdfast_cluster_tests::{Cluster, Options, bound, connect, http, millis, wait_for};
 use prost::Message as _;
 use prost_types::FileDescriptorProto;
 use tokio::time::timeout;
@@ -43,8 +43,7 @@ fn of(service: &str) -> HealthCheckRequest {
 }
 
 async fn health(cluster: &Cluster, index: usize) -> anyhow::Result<HealthClient<Channel>> {
-    let endpoint = format!("http://{}", cluster.endpoint(index));
-    Ok(HealthClient::new(Channel::from_shared(endpoint)?.connect().await?))
+    Ok(HealthClient::new(connect(&cluster.endpoint(index)).await?))
 }
 
 async fn next(watch: &mut Streaming<HealthCheckResponse>) -> anyhow::Result<ServingStatus> {
@@ -117,8 +116,7 @@ async fn an_unknown_service_is_not_found() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn both_versions_of_reflection_list_and_describe_every_service() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    let channel =
-        Channel::from_shared(format!("http://{}", cluster.endpoint(0)))?.connect().await?;
+    let channel = connect(&cluster.endpoint(0)).await?;
     for version in ["v1", "v1alpha"] {
         let list = || MessageRequest::ListServices(String::new());
         let ask = |request| reflect(&channel, version, "", request);

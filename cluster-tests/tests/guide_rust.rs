@@ -47,7 +47,7 @@ async fn the_blocks_run() -> Outcome {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_credential_opens_a_secured_cluster() -> Outcome {
-    let cluster = Cluster::start(1, Options { secured: true, ..Options::default() }).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let credential = cluster.credential().ok_or("no credential")?;
     state(connect_secured(credential.path())?).await?;
     Ok(cluster.finish().await?)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use holdfast_cluster_tests::{Cluster, HANG, Options, http, is_timed, millis};
+use holdfast_cluster_tests::{Cluster, HANG, Options, connect, http, is_timed, millis};
 use holdfast_machine::grouped;
 use holdfast_proto::v1;
 use holdfast_proto::v1::cluster_client::ClusterClient;
@@ -50,8 +50,7 @@ impl Left {
         let away = cluster.leave_alone(node).await?;
         if !is_timed() {
             // A restart makes it forget the leader without waiting for the long election timeout.
-            cluster.kill(node);
-            cluster.start_node(node)?;
+            cluster.restart(node)?;
         }
         cluster
             .wait("the leader is lost", || async {
@@ -59,7 +58,7 @@ impl Left {
                 (page.status == 503 && page.body.contains("no leader")).then_some(())
             })
             .await?;
-        let channel = connect(&cluster, node).await?;
+        let channel = connect(&cluster.endpoint(node)).await?;
         Ok(Left { cluster, node, away, channel, session, object })
     }
 
@@ -97,10 +96,6 @@ impl Left {
     fn others_come_back(&self) -> anyhow::Result<()> {
         self.away.iter().try_for_each(|index| self.cluster.start_electing(*index))
     }
-}
-
-async fn connect(cluster: &Cluster, node: usize) -> anyhow::Result<Channel> {
-    Ok(Channel::from_shared(format!("http://{}", cluster.endpoint(node)))?.connect().await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,7 +173,7 @@ fn piped(id: u64, method: &str, request: &impl prost::Message) -> v1::PipedCall 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_stream_of_calls_does_not_carry_is_said() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    let mut client = PipelineClient::new(connect(&cluster, 0).await?);
+    let mut client = PipelineClient::new(connect(&cluster.endpoint(0)).await?);
     let large = v1::SetStateRequest { value: vec![b'7'; 2 << 20], ..Default::default() };
     let calls = vec![
         piped(1, "Watch/Watch", &v1::WatchRequest::default()),
@@ -236,7 +231,7 @@ async fn at_the_limit_of_calls_of_one_connection_and_one_beyond() -> anyhow::Res
     let early = tokio::time::timeout(NO_ANSWER_WITHIN, &mut beyond).await;
     ensure!(early.is_err(), "one beyond the limit was answered: {early:?}");
     // It waits in its connection, and nobody else does.
-    let mut other = ClusterClient::new(connect(&left.cluster, left.node).await?);
+    let mut other = ClusterClient::new(connect(&left.cluster.endpoint(left.node)).await?);
     other.status(v1::StatusRequest {}).await?;
 
     left.others_come_back()?;

@@ -3,15 +3,14 @@
 //! A disk hangs here as one does whose controller is stuck: each write and sync waits until the file
 //! system is thawed.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, State, WatchOptions};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
 use holdfast_cluster_tests::{
-    Cluster, Options, Percentiles, bound, http, is_timed, millis, report, scale, skip, timed,
-    wait_for,
+    Cluster, Options, Percentiles, bound, http, is_timed, millis, report, scale, timed, wait_for,
 };
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -32,10 +31,6 @@ const STAYS_FOR: Duration = millis(3_000);
 /// How many inodes are kept free by default: one for each 128 KiB of 256 MiB, and 64.
 const FLOOR_INODES: u64 = 2048 + 64;
 const INODES: u32 = 8_192;
-
-fn base() -> &'static Path {
-    Path::new(env!("CARGO_TARGET_TMPDIR"))
-}
 
 /// Three nodes, the first of which have the given disks; n1 leads. Clients stay with the nodes that they
 /// are told of.
@@ -118,10 +113,8 @@ impl Writer {
 // waited for the disk, no write was answered any more.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<()> {
-    if let Some(why) = loopfs::unavailable(base()) {
-        return skip(&why);
-    }
-    let disks = [LoopFs::create(base(), DISK)?];
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
+    let disks = [LoopFs::create(base, DISK)?];
     let (cluster, _others) = start(&disks).await?;
     let (stop, stopped) = watch::channel(false);
     let mut writers = Vec::new();
@@ -141,10 +134,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
 
     let frozen = disks[0].freeze()?;
     let began = Instant::now();
-    wait_for("another node leads", bound(MOVED_WITHIN), || async {
-        cluster.leader_now().await.filter(|leader| *leader != 0)
-    })
-    .await?;
+    cluster.leader_other_than(0, bound(MOVED_WITHIN)).await?;
     report("the disk of a leader hangs: another leads", format!("{:?}", began.elapsed()));
     let alarm = wait_until_slow(&cluster, 0).await?;
     ensure!(alarm.contains("the disk of n1 has not finished a write for "), "{alarm}");
@@ -188,10 +178,8 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> {
-    if let Some(why) = loopfs::unavailable(base()) {
-        return skip(&why);
-    }
-    let disks = [LoopFs::create(base(), DISK)?, LoopFs::create(base(), DISK)?];
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
+    let disks = [LoopFs::create(base, DISK)?, LoopFs::create(base, DISK)?];
     let (cluster, _others) = start(&disks).await?;
     let state = cluster.client_only(2).state();
     let object = state.get_object_id("waits", "Test").await?;
@@ -242,11 +230,8 @@ fn use_inodes_up(disk: &LoopFs, leave: u64) -> anyhow::Result<PathBuf> {
 // A node without inodes stopped, and said that it needed bytes.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Result<()> {
-    if let Some(why) = loopfs::unavailable(base()) {
-        return skip(&why);
-    }
-    let disks =
-        [LoopFs::create_for(base(), DISK, INODES)?, LoopFs::create_for(base(), DISK, INODES)?];
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
+    let disks = [LoopFs::create_for(base, DISK, INODES)?, LoopFs::create_for(base, DISK, INODES)?];
     let (cluster, _others) = start(&disks).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("pile", "Test").await?;
@@ -257,10 +242,7 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
 
     // The other two are a majority.
     let first = use_inodes_up(&disks[0], FLOOR_INODES - PASSING_FILES)?;
-    wait_for("another node leads", bound(MOVED_WITHIN), || async {
-        cluster.leader_now().await.filter(|leader| *leader != 0)
-    })
-    .await?;
+    cluster.leader_other_than(0, bound(MOVED_WITHIN)).await?;
     state.set(object, "more", large.clone()).await.context("the other two have inodes")?;
 
     let second = use_inodes_up(&disks[1], FLOOR_INODES - PASSING_FILES)?;

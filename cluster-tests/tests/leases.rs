@@ -5,18 +5,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{
-    BootTime, Claimed, Client, Fence, Instance, LeaseHolder, Loss, Opened, OpenedLease,
-};
+use holdfast_client::{Claimed, Client, Fence, LeaseHolder, Loss};
 use holdfast_cluster_tests::{
-    Cluster, Event, HANG, Options, Percentiles, Proxy, StandIn, StandInOptions, bound, is_timed,
-    lasting, millis, report, scale, timed, wait_for,
+    Cluster, Event, HANG, LONG_TTL, Options, Percentiles, Proxy, StandIn, StandInOptions, boot_us,
+    bound, holder, is_timed, lasting, lease, millis, report, scale, timed, wait_for,
 };
 
 /// How much later than the end of its lease everything of a dead master may be in other hands.
 const TAKE_OVER_MAX: Duration = millis(350);
-/// A lease that no test outlives.
-const LONG: Duration = Duration::from_secs(600);
 
 // M4 M7 C4 C5 C6
 #[tokio::test(flavor = "multi_thread")]
@@ -31,9 +27,9 @@ async fn heir_of_a_killed_master_holds_all_in_time() -> anyhow::Result<()> {
     for round in 0..scale(20, 2) {
         let options = StandInOptions { ttl, sources: sources.clone(), ..stand_in(&cluster, round) };
         let mut owner = StandIn::start(&options)?;
-        owner.next("all granted", HANG, all_granted).await?;
+        owner.all_granted().await?;
         rise(&mut fences, grants_of(owner.seen()))?;
-        let heir = heir(&client, "heir", LONG).await?;
+        let heir = holder(&client, "heir", LONG_TTL).await?;
         let claims = claim_all(&heir, &sources);
         let kill = async {
             owner.next("renewed", HANG, renewed).await?;
@@ -74,18 +70,18 @@ async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
         let mut owner = StandIn::start(&options)?;
         owner.next("a write", HANG, |event| wrote(event).filter(|w| w.2 == "ok")).await?;
         let old = grants_of(owner.seen()).pop().context("it wrote under a fence")?;
-        let heir = heir(&client, &format!("heir-{round}"), LONG).await?;
+        let heir = holder(&client, &format!("heir-{round}"), LONG_TTL).await?;
         owner.pause()?;
-        let paused_us = now_us();
+        let paused_us = boot_us();
         let grant = claim_all(&heir, &sources).await?.pop().context("no grant")?;
         ensure!(old.1 < grant.token, "the fence went from {} to {}", old.1, grant.token);
         let fence = Fence { change_source: grant.source, token: grant.token };
         heir.set_fenced(object, "work", "the heir's", fence).await?;
         // Not a wait for something: the time it is frozen.
         let frozen = Duration::from_secs(scale(10, 5));
-        tokio::time::sleep(frozen.saturating_sub(Duration::from_micros(now_us() - paused_us)))
+        tokio::time::sleep(frozen.saturating_sub(Duration::from_micros(boot_us() - paused_us)))
             .await;
-        let resumed_us = now_us();
+        let resumed_us = boot_us();
         owner.resume()?;
         owner.next("its loss", HANG, lost).await?;
         let stale = owner.next("a stale write", HANG, stale_write).await?;
@@ -117,16 +113,16 @@ async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     let mut leads = Vec::new();
     for round in 0..rounds {
         let sources = vec![client.change_sources().find_id(&format!("cut-{round}")).await?];
-        let proxies = proxies(&cluster).await?;
+        let proxies = cluster.proxies().await?;
         let options = StandInOptions {
-            endpoints: addresses(&proxies),
+            endpoints: proxies.iter().map(Proxy::address).collect(),
             ttl,
             sources: sources.clone(),
             ..stand_in(&cluster, round)
         };
         let mut owner = StandIn::start(&options)?;
-        owner.next("all granted", HANG, all_granted).await?;
-        let heir = heir(&client, &format!("heir-{round}"), LONG).await?;
+        owner.all_granted().await?;
+        let heir = holder(&client, &format!("heir-{round}"), LONG_TTL).await?;
         tokio::time::sleep(millis(rand::random_range(0..600))).await;
         for proxy in &proxies {
             // Both ways to be cut off: refused, and into nothing.
@@ -170,11 +166,7 @@ async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
         config.keepalive_interval = HANG;
         config.keepalive_timeout = HANG;
     });
-    let opened = patient
-        .masters()
-        .open_lease("late", &Instance::random(), lasting(Duration::from_secs(1)))
-        .await?;
-    let OpenedLease::Granted(lease) = opened else { bail!("{opened:?}") };
+    let lease = lease(&patient, "late", lasting(Duration::from_secs(1))).await?;
     let claimed = patient.change_sources().claim(lease.id, source).await?;
     let Claimed::Granted { token } = claimed else { bail!("{claimed:?}") };
 
@@ -182,7 +174,7 @@ async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
     let masters = patient.masters();
     let renewal = tokio::spawn(async move { masters.keep_alive(lease.id).await });
     wait_for("the renewal is held", HANG, || async { (proxy.held_up() > 0).then_some(()) }).await?;
-    let heir = heir(&client, "heir", LONG).await?;
+    let heir = holder(&client, "heir", LONG_TTL).await?;
     let grant = claim_all(&heir, &[source]).await?.pop().context("no grant")?;
     ensure!(token < grant.token, "the fence went from {token} to {}", grant.token);
     ensure!(!renewal.is_finished(), "the renewal was not held");
@@ -210,9 +202,9 @@ async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
     for held_up in [true, false] {
         let name = if held_up { "requests" } else { "answers" };
         let source = client.change_sources().find_id(name).await?;
-        let proxies = proxies(&cluster).await?;
-        let behind = cluster.client_with(|config| config.endpoints = addresses(&proxies));
-        let owner = heir(&behind, name, ttl).await?;
+        let proxies = cluster.proxies().await?;
+        let behind = cluster.client_behind(&proxies);
+        let owner = holder(&behind, name, ttl).await?;
         let Claimed::Granted { token } = owner.claim(source).await? else { bail!("not free") };
         for proxy in &proxies {
             let stall = holdfast_cluster_tests::Flow::Stall;
@@ -222,7 +214,7 @@ async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
         wait_for("something is held", HANG, || async { (held() > 0).then_some(()) }).await?;
         let loss = tokio::time::timeout(HANG, owner.lost()).await?;
         ensure!(loss == Loss::Expired, "{loss:?}");
-        let heir = heir(&client, &format!("heir-{name}"), LONG).await?;
+        let heir = holder(&client, &format!("heir-{name}"), LONG_TTL).await?;
         let grant = claim_all(&heir, &[source]).await?.pop().context("no grant")?;
         ensure!(token < grant.token, "the fence went from {token} to {}", grant.token);
         for proxy in &proxies {
@@ -268,25 +260,6 @@ fn stand_in(cluster: &Cluster, round: usize) -> StandInOptions {
     StandInOptions { ttl: lasting(options.ttl), ..options }
 }
 
-async fn proxies(cluster: &Cluster) -> anyhow::Result<Vec<Proxy>> {
-    let mut proxies = Vec::new();
-    for endpoint in cluster.endpoints() {
-        proxies.push(Proxy::start(&endpoint).await?);
-    }
-    Ok(proxies)
-}
-
-fn addresses(proxies: &[Proxy]) -> Vec<String> {
-    proxies.iter().map(Proxy::address).collect()
-}
-
-async fn heir(client: &Client, name: &str, ttl: Duration) -> anyhow::Result<LeaseHolder> {
-    match LeaseHolder::open(client, name, &Instance::random(), ttl).await? {
-        Opened::Granted(holder) => Ok(holder),
-        Opened::HeldBy(by) => bail!("the lease of {name} is taken: {by:?}"),
-    }
-}
-
 #[derive(Debug, Clone, Copy)]
 struct Grant {
     source: i64,
@@ -304,7 +277,7 @@ async fn claim_all(holder: &LeaseHolder, sources: &[i64]) -> anyhow::Result<Vec<
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + phase, every);
     let claim = async |source: i64| {
         let claimed = holder.claim(source).await?;
-        Ok::<_, anyhow::Error>((source, claimed, now_us()))
+        Ok::<_, anyhow::Error>((source, claimed, boot_us()))
     };
     let work = async {
         while !wanted.is_empty() {
@@ -335,20 +308,12 @@ fn rise(
     Ok(())
 }
 
-fn now_us() -> u64 {
-    u64::try_from(BootTime::now().since_boot().as_micros()).expect("no machine runs that long")
-}
-
 fn grants_of(events: &[Event]) -> Vec<(i64, u64)> {
     let grant = |event: &Event| match event {
         Event::Granted { source, token, .. } => Some((*source, *token)),
         _ => None,
     };
     events.iter().filter_map(grant).collect()
-}
-
-fn all_granted(event: &Event) -> Option<()> {
-    matches!(event, Event::AllGranted { .. }).then_some(())
 }
 
 fn renewed(event: &Event) -> Option<()> {

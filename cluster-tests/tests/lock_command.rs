@@ -1,10 +1,9 @@
-//! `holdfast lock` among other processes: shells, terminals, loggers, signals and other holders.
+//! `holdfast lock` with the keys of a terminal, and beside other holders. See also `transcripts/node/lock.txt`.
 
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options, PATIENCE, holdfast};
-use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -69,102 +68,6 @@ impl Shell {
     }
 }
 
-async fn run(cluster: &Cluster, place: Place, script: &str) -> anyhow::Result<String> {
-    let said = Shell::start(cluster, place, script)?.end().await?;
-    // A slow machine adds this note.
-    Ok(said
-        .lines()
-        .filter(|line| !line.contains("waiting for"))
-        .flat_map(|it| [it, "\n"])
-        .collect())
-}
-
-// L3: the logger was killed with the command, and the error was lost.
-#[tokio::test(flavor = "multi_thread")]
-async fn logger_neighbour_and_shell_outlive_a_killed_command() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
-    let script = r#"
-        "$H" lock a -- sh -c 'sleep 100 & kill -KILL $PPID; wait' 2> >(sed 's/^/logged /') |
-            { cat; echo neighbour lives; }
-        echo shell lives"#;
-    for place in [Place::Cron, Place::Terminal] {
-        let said = run(&cluster, place, script).await?;
-        ensure!(said.starts_with("logged error[command-failed]"), "{place:?}: {said}");
-        ensure!(said.ends_with("neighbour lives\nshell lives\n"), "{place:?}: {said}");
-    }
-    cluster.finish().await
-}
-
-// The exit code of a child was lost, and reported as a failure.
-#[tokio::test(flavor = "multi_thread")]
-async fn ignored_sigchld_changes_no_exit_code() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
-    let script = r#"
-        env --ignore-signal=CHLD "$H" lock a -- true; echo $?
-        env --ignore-signal=CHLD "$H" state create a b --exclusive --exec 'echo 1' &>out; echo $?"#;
-    let said = run(&cluster, Place::Cron, script).await?;
-    ensure!(said == "0\n0\n", "{said}");
-    cluster.finish().await
-}
-
-// The command inherited the guard's pipe.
-#[tokio::test(flavor = "multi_thread")]
-async fn command_gets_the_descriptors_of_the_caller_and_no_others() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
-    let script = r#"
-        exec 7</dev/null
-        echo input | sh -c 'cat; ls /proc/self/fd'
-        echo input | "$H" lock a -- sh -c 'cat; ls /proc/self/fd'"#;
-    let said = run(&cluster, Place::Cron, script).await?;
-    let (alone, locked) = said.split_at(said.len() / 2);
-    ensure!(alone == locked && alone.starts_with("input\n") && alone.contains("\n7\n"), "{said}");
-    cluster.finish().await
-}
-
-// SIGUSR1 and SIGQUIT killed the holder.
-#[tokio::test(flavor = "multi_thread")]
-async fn signals_are_passed_on() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
-    let script = r#"
-        "$H" lock a -- sh -c '
-            read -r _ _ _ holder _ </proc/$PPID/stat
-            for signal in USR1 USR2 ALRM QUIT HUP INT TERM; do
-                trap "got=$signal" $signal
-                kill -$signal $holder
-                until [ "$got" = $signal ]; do sleep 0.05; done
-                printf "%s " $got
-            done
-            exit 3'
-        echo $?"#;
-    let said = run(&cluster, Place::Cron, script).await?;
-    ensure!(said == "USR1 USR2 ALRM QUIT HUP INT TERM 3\n", "{said}");
-    cluster.finish().await
-}
-
-// L3: each process of the chain had ended before its signal came.
-#[tokio::test(flavor = "multi_thread")]
-async fn chain_of_short_processes_does_not_outrun_its_end() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
-    // When the chain is under way, it kills the command or the guard.
-    let script = |victim| {
-        format!(
-            r#""$H" lock a -- perl -e '
-                $SIG{{TERM}} = sub {{ print "told\n"; exit }};
-                $victim = {victim};
-                fork and sleep 100 and exit;
-                for (1..5000) {{ fork and exit; kill KILL => $victim if $_ == 20 }}
-                print "outran\n"' | cat
-            echo shell lives"#
-        )
-    };
-    let said = run(&cluster, Place::Cron, &script("$$")).await?;
-    ensure!(said.ends_with("told\nshell lives\n") && !said.contains("outran"), "{said}");
-    // Here the chain is in the shell's process group.
-    let said = run(&cluster, Place::Terminal, &script("getppid")).await?;
-    ensure!(said.ends_with("shell lives\n") && !said.contains("outran"), "{said}");
-    cluster.finish().await
-}
-
 // After Ctrl-C, the script went on with its next command.
 #[tokio::test(flavor = "multi_thread")]
 async fn command_reads_the_terminal_and_obeys_its_keys() -> anyhow::Result<()> {
@@ -203,12 +106,10 @@ async fn readers_share_a_lock_and_all_say_who_they_are() -> anyhow::Result<()> {
     let locks = cluster.client().locks();
     cluster.wait("it waits", || async { locks.get("db").await.ok()??.waiting.pop() }).await?;
     // A new reader does not pass the writer.
-    let busy = cluster.command(&["lock", "-sn", "-E", "75", "db", "--", "true"])?;
-    ensure!(busy.code == Some(75) && busy.stderr.contains("held by others"), "{busy:?}");
+    cluster.run("lock -sn -E 75 db -- true")?.fails(75, &["held by others"])?;
 
-    let [shown, listed, json] = [&["show", "db"][..], &["list"], &["show", "db", "-ojson"]]
-        .map(|args| cluster.succeed(&[&["lock"], args].concat()).map(|ended| ended.stdout));
-    let (shown, listed, json) = (shown?, listed?, serde_json::from_str::<Value>(&json?)?);
+    let (shown, listed) = (cluster.ok("lock show db")?, cluster.ok("lock list")?);
+    let json = cluster.json("lock show db")?;
     readers.answer("", "\n").await?;
     ensure!(readers.end().await?.ends_with("readers 0\n"));
     let pid = writer.end().await?.trim().parse::<u64>()?;
@@ -227,26 +128,11 @@ async fn readers_share_a_lock_and_all_say_who_they_are() -> anyhow::Result<()> {
     }
     ensure!(json["holders"][1]["label"] == "sh" && json["holders"][1]["weight"] == "1", "{json}");
     ensure!(json["waiters"][0]["pid"] == pid && json["waiters"][0]["host"] == host, "{json}");
-    cluster.finish().await
-}
 
-// L4
-#[tokio::test(flavor = "multi_thread")]
-async fn weights_fill_a_capacity_and_any_name_can_be_shown() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
-    let _odd = cluster.client().locks().lock("-a").hold().await?;
-    let script = r#"
-        "$H" lock ram --capacity 8 --weight 5 -- sh -c '
-            for wish in --weight=4 --exclusive --weight=3; do
-                "$H" lock ram --capacity 8 $wish -qn -E 75 -- "$H" lock show ram
-                echo $?
-            done' | grep -Eo '^[0-9]+$|. of 8'
-        "$H" lock release --lock=-a --fence 0 2>&1 | grep -o 'holdfast lock show.*'
-        "$H" lock show --lock=-a | tail -1"#;
-    let said = run(&cluster, Place::Cron, script).await?;
-    ensure!(
-        said == "75\n75\n5 of 8\n3 of 8\n0\nholdfast lock show --lock=-a\n0 waiting\n",
-        "{said}"
-    );
+    // A name that looks like a flag can be shown too.
+    let _odd = locks.lock("-a").hold().await?;
+    let stale = cluster.run("lock release --lock=-a --fence 0")?;
+    ensure!(stale.stderr.contains("holdfast lock show --lock=-a\n"), "{stale:?}");
+    ensure!(cluster.ok("lock show --lock=-a")?.ends_with("\n0 waiting\n"));
     cluster.finish().await
 }

@@ -7,7 +7,8 @@ use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join_all;
 use holdfast_client::{Client, LockOptions, WatchFilter, WatchOptions};
 use holdfast_cluster_tests::{
-    Cluster, HANG, Options, Percentiles, bound, cpu_time, is_timed, report, timed, wait_for,
+    Cluster, HANG, Options, Percentiles, bound, connect, cpu_time, is_timed, report, timed,
+    wait_for,
 };
 use holdfast_proto::v1;
 use tokio::sync::watch;
@@ -15,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::named_locks::{enqueue, granted, lasting_lock};
-use crate::watch::{channel, next_changes, open};
+use crate::watch::{next_changes, open};
 
 // L1 W1
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +125,8 @@ async fn waiter_is_sent_only_its_own_grant(cluster: &Cluster) -> anyhow::Result<
     let what = v1::watch_filter::What::Locks(v1::LockFilter { name: "own".to_owned(), lease_id });
     let filters = vec![v1::WatchFilter { what: Some(what) }];
     let request = v1::WatchRequest { filters, from_revision: lease_id, ..Default::default() };
-    let events = next_changes(&mut open(&channel(cluster, 0).await?, request).await?).await?.events;
+    let channel = connect(&cluster.endpoint(0)).await?;
+    let events = next_changes(&mut open(&channel, request).await?).await?.events;
     let [v1::WatchEvent { event: Some(v1::watch_event::Event::LockChanged(grant)), .. }] =
         &events[..]
     else {

@@ -9,15 +9,13 @@ use anyhow::{Context as _, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use holdfast_client::{BootTime, LeaseHolder, LockOptions, LockWatch, Slots};
 use holdfast_cluster_tests::{
-    Cluster, Ended, HANG, Options, PATIENCE, Percentiles, Proxy, bound, holdfast, lasting, millis,
-    report, scale, serve_until_end, timed, wait_for,
+    Cluster, HANG, Options, Percentiles, Proxy, bound, holdfast, lasting, millis, report, scale,
+    timed, wait_for,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::grace::attached;
-use crate::stm_cli::first_lines;
 
 const TTL: Duration = Duration::from_secs(2);
 /// Notes every `$2` seconds that it runs, until `$1` notes are written to `$0`. The clock is CLOCK_BOOTTIME.
@@ -104,67 +102,33 @@ fn most_at_once(ran: &BTreeMap<u64, Ran>) -> usize {
     ran.values().map(|r| at(r.from + 0.001)).max().unwrap_or(0)
 }
 
-fn run(cluster: &Cluster, args: &[&str]) -> anyhow::Result<Ended> {
-    let endpoints = cluster.endpoints().join(",");
-    serve_until_end(&[&["--endpoints", &endpoints], args].concat(), &[PATIENCE], HANG)
-}
-
 // L1 L2
 #[tokio::test(flavor = "multi_thread")]
-async fn command_runs_with_its_lock_and_its_exit_code_is_passed_on() -> anyhow::Result<()> {
+async fn held_lock_is_shown_and_fences_writes() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    let says = "echo $HOLDFAST_LOCK $HOLDFAST_FENCE $HOLDFAST_SLOT; exit 7";
-    let ended = run(&cluster, &["lock", "nightly", "--", "sh", "-c", says])?;
-    let told: Vec<&str> = ended.stdout.split_whitespace().collect();
-    let [name, first, "0"] = told.as_slice() else { bail!("{ended:?}") };
-    ensure!(ended.code == Some(7) && *name == "nightly", "{ended:?}");
-    let ended = run(&cluster, &["lock", "kit", "--slot-names", "a,b", "--", "sh", "-c", says])?;
-    ensure!(ended.stdout.ends_with(" a\n"), "{ended:?}");
-
-    // A verb is a name like any other, and the command writes where its lock is.
-    let writes = format!(
-        "'{}' state set a b 1 --lock $HOLDFAST_LOCK:$HOLDFAST_FENCE",
-        holdfast()?.display()
-    );
-    let ended = run(&cluster, &["lock", "release", "--namespace", "x", "--", "sh", "-c", &writes])?;
-    ensure!(ended.code == Some(0), "{ended:?}");
-    // The child of an interrupted command is gone before the lock is free.
-    let ended =
-        run(&cluster, &["lock", "job", "--", "sh", "-c", "sleep 100 >&- 2>&- & echo $!; kill $$"])?;
-    ensure!(
-        ended.code == Some(143) && !Path::new("/proc").join(ended.stdout.trim()).exists(),
-        "{ended:?}"
-    );
-
+    let first = cluster.ok("lock nightly -- printenv HOLDFAST_FENCE")?;
     let notes_at = cluster.dir().join("notes");
     let mut holder =
         Holder::start(&cluster.endpoints(), &["nightly", "--slots", "2"], &notes_at, 100_000, "")?;
     let (fence, _) =
         wait_for("it holds the lock", HANG, || async { notes(&notes_at).ok()?.pop_first() })
             .await?;
-    ensure!(fence > first.parse()?, "fence {fence} after {first}");
-    let shown = run(&cluster, &["lock", "show", "nightly", "-o", "json"])?;
-    let shown: Value = serde_json::from_str(&shown.stdout)?;
+    ensure!(fence > first.trim().parse()?, "fence {fence} after {first}");
+    let shown = cluster.json("lock show nightly")?;
     let held_under = shown["holders"][0]["fence"].as_str().context("a fence is text")?;
     ensure!(shown["slots"] == 2 && held_under.parse() == Ok(fence), "{shown}");
     ensure!(cluster.status(0).await?.masters_alive == 0, "a holder is no master");
-    let listed = run(&cluster, &["lock", "list"])?;
-    ensure!(listed.stdout.contains("nightly"), "{listed:?}");
+    ensure!(cluster.ok("lock list")?.contains("nightly"));
 
     // Other slots are a misunderstanding, and said so.
-    let refused = run(&cluster, &["lock", "nightly", "--", "true"])?;
-    ensure!(refused.code == Some(5) && refused.stderr.contains("has 2 slots"), "{refused:?}");
+    cluster.run("lock nightly -- true")?.fails(5, &["has 2 slots"])?;
     // A write under the fence counts while the lock is held.
-    let fence = format!("nightly:{fence}");
-    let write = ["state", "set", "nightly", "last", "1", "--lock", &fence];
-    let written = run(&cluster, &write)?;
-    ensure!(written.code == Some(0), "{written:?}");
+    let write = format!("state set nightly last 1 --lock nightly:{fence}");
+    cluster.ok(&write)?;
     holder.signal(Signal::TERM)?;
     ensure!(holder.code(HANG).await? == Some(143));
-    let stale = run(&cluster, &write)?;
-    ensure!(stale.stderr.contains("error[stale-fence]"), "{stale:?}");
-    let free = run(&cluster, &["lock", "show", "nightly"])?;
-    ensure!(free.code == Some(1) && free.stderr.contains("error[absent]"), "{free:?}");
+    cluster.refused(&write, 5, "stale-fence", "")?;
+    cluster.refused("lock show nightly", 1, "absent", "")?;
     cluster.finish().await
 }
 
@@ -177,8 +141,7 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
     let mut holder = Holder::start(&cluster.endpoints(), &options, &notes_at, 100_000, "")?;
     wait_for("it holds the lock", HANG, || async { notes(&notes_at).ok()?.pop_first() }).await?;
     for wait in ["0s", "200ms"] {
-        let taken = run(&cluster, &["lock", "deploy", "--wait", wait, "--", "true"])?;
-        ensure!(taken.code == Some(1) && taken.stderr.contains("error[lock-taken]"), "{taken:?}");
+        cluster.refused(&format!("lock deploy --wait {wait} -- true"), 1, "lock-taken", "")?;
     }
     // A waiter that is interrupted leaves the queue at once, not when its ttl has passed.
     let mut waiter =
@@ -190,13 +153,11 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
     ensure!(waiter.code(HANG).await? == Some(143));
     let has_left = async || locks.get("deploy").await.ok()??.waiting.is_empty().then_some(());
     wait_for("it has left", bound(millis(100)), has_left).await?;
-    let released = run(&cluster, &["lock", "release", "deploy"])?;
-    ensure!(released.code == Some(0), "{released:?}");
+    cluster.ok("lock release deploy")?;
     let lost = holder.code(HANG).await?;
     ensure!(lost.is_some_and(|code| code != 0), "the holder of a lost lock ended with {lost:?}");
     // Nobody who gave up stands in the way.
-    let next = run(&cluster, &["lock", "deploy", "--wait", "0s", "--", "true"])?;
-    ensure!(next.code == Some(0), "{next:?}");
+    cluster.ok("lock deploy --wait 0s -- true")?;
     cluster.finish().await
 }
 
@@ -279,37 +240,6 @@ async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::
         ensure!(next(watch).await? == ("job".to_owned(), None));
         ensure!(watch.revision() > holder.1);
     }
-    cluster.finish().await
-}
-
-// L1
-#[tokio::test(flavor = "multi_thread")]
-async fn command_line_watches_locks_when_asked() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Default::default()).await?;
-    let (client, options) =
-        (cluster.client(), LockOptions { ttl: 10 * HANG, ..Default::default() });
-    let _other = client.locks().hold("other", &options).await?;
-    let held = client.locks().hold("job", &options).await?;
-    let (lease, fence) = (held.lease().lease().id, held.grant().token);
-    held.release().await?;
-    client.state().get_object_id("later", "Test").await?;
-
-    let endpoints = cluster.endpoints().join(",");
-    let watch = async |args: &[&str], count| {
-        let all = ["watch", "--from-revision", "1", "--endpoints", &endpoints];
-        first_lines(&[&all, args].concat(), count).await
-    };
-    let lines = watch(&["lock/j"], 2).await?;
-    let granted = format!("{fence}  lock/job  slot 0  held by lease {lease}  fence {fence}");
-    ensure!(lines[0] == granted && lines[1].ends_with("  lock/job  slot 0  free"), "{lines:?}");
-    let lines = watch(&["lock", "-o", "jsonl"], 3).await?;
-    let rows: Vec<Value> =
-        lines.iter().map(|line| serde_json::from_str(line)).collect::<Result<_, _>>()?;
-    ensure!(rows[0]["lock"] == "other" && rows[1]["path"] == "lock/job", "{lines:?}");
-    ensure!(rows[1]["fence"].as_str() == Some(&fence.to_string()), "{lines:?}");
-    ensure!(rows[2]["event"] == "lock" && rows[2]["fence"].is_null(), "{lines:?}");
-    let lines = watch(&[], 1).await?;
-    ensure!(lines[0].contains("state/Test/later"), "{lines:?}");
     cluster.finish().await
 }
 
@@ -438,10 +368,7 @@ async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
             .await?;
     for slots in [1, 5] {
         let notes_at = cluster.dir().join(format!("storm-{slots}"));
-        let mut proxies = Vec::new();
-        for endpoint in cluster.endpoints() {
-            proxies.push(Proxy::start(&endpoint).await?);
-        }
+        let proxies = cluster.proxies().await?;
         let until = Instant::now() + Duration::from_secs(scale(300, 4));
         let workers = (0..scale(200, 8)).map(|worker| {
             // Every third one can be cut off.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, ClientConfig};
 use holdfast_cluster_tests::ports::{self, Port};
-use holdfast_cluster_tests::{HANG, bound, holdfast, http, wait_for};
+use holdfast_cluster_tests::{HANG, bound, holdfast, http, patient, wait_for};
 use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -127,7 +127,7 @@ impl Node {
     }
 
     fn config(&self) -> ClientConfig {
-        ClientConfig { call_timeout: HANG, ..ClientConfig::new([self.endpoint()]) }
+        patient(vec![self.endpoint()])
     }
 
     async fn writes(&self) -> anyhow::Result<()> {

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::LockOptions;
-use holdfast_cluster_tests::{Cluster, Prometheus, bound, http};
+use holdfast_cluster_tests::{Cluster, Prometheus, bound, connect, http};
 use holdfast_proto::v1;
 use holdfast_proto::v1::watch_client::WatchClient;
-use tonic::transport::Channel;
 
 use crate::raw::Raw;
 
@@ -123,21 +122,11 @@ async fn do_something(raw: &mut Raw) -> anyhow::Result<()> {
     let lease = raw.lease("master", 600_000).await?;
     let source = raw.source("git").await?;
     raw.claim(source, lease).await?;
-    let request = v1::OpenLeaseRequest {
-        context: raw.context(),
-        name: "heir".to_owned(),
-        instance: vec![8; 32],
-        ttl_ms: 600_000,
-        ..Default::default()
-    };
-    let outcome = raw.masters.open_lease(request).await?.into_inner().outcome;
-    let Some(v1::open_lease_response::Outcome::Lease(heir)) = outcome else {
-        anyhow::bail!("no lease: {outcome:?}");
-    };
+    let heir = raw.lease("heir", 600_000).await?;
     let request = v1::AwaitClaimRequest {
         context: raw.context(),
         changesource_id: source,
-        lease_id: heir.lease_id,
+        lease_id: heir,
         ..Default::default()
     };
     raw.sources.await_claim(request).await?;
@@ -153,8 +142,7 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
     let mut raw = Raw::on_leader_and_follower(&cluster).await?;
     let before = Exposition::of(&cluster, leader).await?;
     do_something(&mut raw[0]).await?;
-    let endpoint = format!("http://{}", cluster.endpoint(leader));
-    let mut watch = WatchClient::new(Channel::from_shared(endpoint)?.connect().await?);
+    let mut watch = WatchClient::new(connect(&cluster.endpoint(leader)).await?);
     let mut watched = watch.watch(v1::WatchRequest::default()).await?;
     watched.get_mut().message().await?.context("the watch begins")?;
     let after = Exposition::of(&cluster, leader).await?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Role};
 use holdfast_cluster_tests::{
-    Cluster, Options, Percentiles, bound, bytes_below, is_timed, report, scale,
+    Cluster, Memory, Options, Percentiles, bound, bytes_below, is_timed, report, scale,
 };
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -26,10 +26,8 @@ async fn a_million_keys() -> anyhow::Result<()> {
     let keys = scale(1_000_000, 1_000);
     // What joins or comes back needs a snapshot, and what is written while it takes that in is
     // several times what is kept otherwise.
-    let (every, keep) = scale(("500", "50"), ("50", "5"));
-    let args = ["--snapshot-every-entries", every, "--log-keep-entries", keep];
-    let args = args.map(str::to_owned).to_vec();
-    let cluster = Cluster::start(3, Options { args, ..Options::default() }).await?;
+    let options = Options::default().with_short_log(scale((500, 50), (50, 5)));
+    let cluster = Cluster::start(3, options).await?;
     let probe = Probe::start(&cluster, "loads").await?;
     let began = Instant::now();
     load(&cluster, keys, 0).await?;
@@ -188,30 +186,6 @@ impl Probe {
     async fn stop(self) -> anyhow::Result<Percentiles> {
         self.stop.store(true, Ordering::Relaxed);
         Ok(Percentiles::of(self.task.await??))
-    }
-}
-
-/// What the kernel says that a process takes.
-pub(crate) struct Memory {
-    pub(crate) now_kib: u64,
-    pub(crate) most_kib: u64,
-}
-
-impl Memory {
-    pub(crate) fn of(pid: u32) -> anyhow::Result<Memory> {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let field = |name: &str| -> anyhow::Result<u64> {
-            let line = status.lines().find_map(|line| line.strip_prefix(name));
-            let kib = line.and_then(|line| line.trim().strip_suffix(" kB"));
-            Ok(kib.with_context(|| format!("{name} in {status}"))?.parse()?)
-        };
-        Ok(Memory { now_kib: field("VmRSS:")?, most_kib: field("VmHWM:")? })
-    }
-}
-
-impl std::fmt::Display for Memory {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}, at most {}", mib(self.now_kib << 10), mib(self.most_kib << 10))
     }
 }
 

@@ -12,9 +12,11 @@ use futures::TryStreamExt as _;
 use holdfast_client::ClientConfig;
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Object, Store, make_store};
 use holdfast_cluster_tests::{
-    Cluster, HANG, Options, bound, http, millis, ports, report, scale, wait_for,
+    Cluster, HANG, Options, bound, millis, noise, patient, ports, report, scale, wait_for,
 };
 use tokio::time::Instant;
+
+use crate::metrics::Exposition;
 
 #[path = "../../client/tests/contract/mod.rs"]
 mod contract;
@@ -22,10 +24,8 @@ mod contract;
 const MIB: usize = 1 << 20;
 
 fn store(cluster: &Cluster, namespace: &str) -> ClusterStore {
-    let mut config = ClientConfig::new(cluster.endpoints());
-    config.namespace = namespace.to_owned();
-    config.call_timeout = HANG;
-    ClusterStore::new(config)
+    let namespace = namespace.to_owned();
+    ClusterStore::new(ClientConfig { namespace, ..patient(cluster.endpoints()) })
 }
 
 // P1 to P6
@@ -110,11 +110,8 @@ async fn tree_is_one_step_and_a_level_one_round_trip() -> anyhow::Result<()> {
 pub(crate) async fn reads(cluster: &Cluster) -> anyhow::Result<u64> {
     let mut all = 0;
     for index in cluster.running() {
-        let page = http::get(&cluster.endpoint(index), "/metrics").await?.body;
-        let line = page
-            .lines()
-            .find_map(|line| line.strip_prefix("holdfast_reads_total{outcome=\"linearizable\"} "));
-        all += line.map_or(Ok(0), str::parse::<u64>)?;
+        let shown = Exposition::of(cluster, index).await?;
+        all += shown.value(r#"holdfast_reads_total{outcome="linearizable"}"#).unwrap_or(0.0) as u64;
     }
     Ok(all)
 }
@@ -124,7 +121,7 @@ pub(crate) async fn reads(cluster: &Cluster) -> anyhow::Result<u64> {
 async fn largest_object_comes_back() -> anyhow::Result<()> {
     let cluster = Cluster::start(scale(3, 1), Options::default()).await?;
     let store = store(&cluster, "large");
-    let largest = Object::new("Large", bytes(64 * MIB));
+    let largest = Object::new("Large", noise(0, 64 * MIB));
     let began = Instant::now();
     let id = store.save(&largest).await?;
     let saving = began.elapsed();
@@ -137,13 +134,6 @@ async fn largest_object_comes_back() -> anyhow::Result<()> {
         format!("saved in {:.2} s, loaded in {:.2} s", saving.as_secs_f64(), loading.as_secs_f64()),
     );
     cluster.finish().await
-}
-
-/// So many bytes, of which no two chunks are the same.
-fn bytes(size: usize) -> Vec<u8> {
-    let mut bytes = vec![0; size];
-    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 // P2
@@ -253,9 +243,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
     tokio::time::sleep(outage).await;
     let during = loads.load(Ordering::Relaxed);
     ensure!(!loader.is_finished(), "it gave up");
-    for index in 0..cluster.size() {
-        cluster.start_node(index)?;
-    }
+    (0..cluster.size()).try_for_each(|index| cluster.start_node(index))?;
     going(during + 3).await?;
     ensure!(!loader.is_finished(), "it gave up");
     loader.abort();
@@ -289,7 +277,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
 async fn upload_outlives_its_node() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
     let store = store(&cluster, "upload");
-    let object = Object::new("Large", bytes(scale(24, 9) * MIB));
+    let object = Object::new("Large", noise(0, scale(24, 9) * MIB));
     let mut save = store.save(&object);
     // A save advances only while it is polled, so it cannot end before the kill.
     let third = std::future::poll_fn(|context| {
@@ -315,9 +303,7 @@ async fn upload_outlives_its_node() -> anyhow::Result<()> {
 // P1: whatever happens to the cluster, no id comes twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
-    let args = ["--snapshot-every-entries", "50", "--log-keep-entries", "10"];
-    let options = Options { args: args.map(str::to_owned).to_vec(), ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options::default().with_short_log((50, 10))).await?;
     let mut last: Option<Id> = None;
     // Each store leases a block of its own, all of which lie above the earlier ones.
     let mut check = async |when: &str| -> anyhow::Result<()> {

@@ -10,10 +10,7 @@ use holdfast_client::stm::{Interrupt, Key, Transaction};
 use holdfast_client::{
     Applied, Client, Error, Instance, LeaseHolder, Loss, Opened, Watch, WatchOptions,
 };
-use holdfast_cluster_tests::{
-    Cluster, Ended, HANG, Options, PATIENCE, bound, millis, scale, serve_until_end,
-};
-use serde_json::Value;
+use holdfast_cluster_tests::{Cluster, HANG, Options, bound, connect, millis, scale};
 use tokio::task::JoinSet;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
@@ -46,8 +43,7 @@ async fn calls_that_name_another_cluster_are_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let own = cluster.status(0).await?.header.cluster_id;
     let other = "0197f0c1-2c5e-7000-8000-000000000002";
-    let channel =
-        Channel::from_shared(format!("http://{}", cluster.endpoint(0)))?.connect().await?;
+    let channel = connect(&cluster.endpoint(0)).await?;
     for path in CALLS {
         for named in [None, Some(own.as_str())] {
             let refusal = refusal(&channel, path, named, HANG).await?;
@@ -99,12 +95,8 @@ async fn replace(cluster: &Cluster) -> anyhow::Result<()> {
     for index in 0..cluster.size() {
         std::fs::remove_dir_all(cluster.data_dir(index))?;
     }
-    let first = cluster.data_dir(0);
-    let ended = run(&format!("form --node-id 1 --data-dir {}", first.display()))?;
-    ensure!(ended.code == Some(0), "{ended:?}");
-    for index in 0..cluster.size() {
-        cluster.start_node(index)?;
-    }
+    cluster.ok("form --node-id 1 --data-dir @/n1")?;
+    (0..cluster.size()).try_for_each(|index| cluster.start_node(index))?;
     cluster.settled().await?;
     ensure!(cluster.status(0).await?.header.cluster_id != before, "it is the same cluster");
     Ok(())
@@ -276,20 +268,16 @@ async fn endpoints_of_two_clusters_are_told() -> anyhow::Result<()> {
     ensure!(error.applied() == Applied::No);
 
     for command in ["status", "state get demo key", "state set demo key 1"] {
-        let ended = run(&format!("{command} --endpoints {}", endpoints.join(",")))?;
+        let ended = one.run(&format!("{command} --endpoints {}", endpoints.join(",")))?;
         ensure!(ended.code == Some(8) && names_all(&ended.stderr), "{command}: {ended:?}");
         ensure!(ended.stderr.starts_with("error[foreign-cluster]: "), "{command}: {ended:?}");
     }
-    let ended = run(&format!("status -o json --endpoints {}", endpoints.join(",")))?;
-    let json: Value = serde_json::from_str(&ended.stdout).with_context(|| format!("{ended:?}"))?;
+    let ended = one.run(&format!("status -o json --endpoints {}", endpoints.join(",")))?;
+    let json = ended.json()?;
     ensure!(ended.code == Some(8) && json["error"]["code"] == "foreign-cluster", "{json}");
     let other = &json["other_clusters"][0];
     let all = [&json["cluster_id"], &other["cluster_id"]].map(|id| id.as_str().unwrap_or_default());
     ensure!(ids.iter().all(|id| all.contains(&id.as_str())), "{json}");
     one.finish().await?;
     two.finish().await
-}
-
-fn run(line: &str) -> anyhow::Result<Ended> {
-    serve_until_end(&line.split(' ').collect::<Vec<_>>(), &[PATIENCE], HANG)
 }

@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, Options};
+use holdfast_cluster_tests::Cluster;
 
 /// The status and the document.
 fn curl(args: &[&str]) -> anyhow::Result<(u16, String)> {
@@ -18,7 +18,7 @@ fn curl(args: &[&str]) -> anyhow::Result<(u16, String)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_role_sees_what_it_may_list_also_without_a_quorum() -> anyhow::Result<()> {
-    let cluster = Cluster::start(2, Options { secured: true, ..Options::default() }).await?;
+    let cluster = Cluster::start_secured(2).await?;
     for (namespace, source) in [("default", "git-public"), ("payroll", "git-private")] {
         let client = cluster.client_with(|config| config.namespace = namespace.to_owned());
         client.change_sources().find_id(source).await?;
@@ -27,15 +27,7 @@ async fn each_role_sees_what_it_may_list_also_without_a_quorum() -> anyhow::Resu
     for (name, role) in
         [("boss", "--role=admin"), ("reader", "--read-only"), ("eye", "--role=monitor")]
     {
-        cluster.succeed(&[
-            "clients",
-            "add",
-            name,
-            role,
-            "--format=curl",
-            "--file",
-            &config(name),
-        ])?;
+        cluster.ok(&format!("clients add {name} {role} --format=curl --file @/{name}.curl"))?;
     }
     let endpoint = cluster.endpoint(0);
     let look = |name: &str, query: &str| {

@@ -30,11 +30,6 @@ async fn cut_leader(
     cluster.wait("a leader is cut off", is_cut).await
 }
 
-async fn another_leads(cluster: &Cluster, old: usize) -> anyhow::Result<usize> {
-    let other = async || cluster.leader_now().await.filter(|leader| *leader != old);
-    cluster.wait("another node leads", other).await
-}
-
 /// A leader that is cut off is replaced, acknowledges nothing more, and follows once it is heard.
 // N5 G1 G2
 #[tokio::test(flavor = "multi_thread")]
@@ -82,7 +77,7 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
 async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {
     let cluster = start(Options::electing()).await?;
     let (old, cut) = cut_leader(&cluster, Cluster::mute).await?;
-    another_leads(&cluster, old).await?;
+    cluster.leader_other_than(old, HANG).await?;
     report("leader not heard: cut to another leader", format!("{:?}", cut.elapsed()));
     ensure!(cut.elapsed() < bound(Duration::from_secs(2)), "{:?}", cut.elapsed());
     cluster.heal();
@@ -145,17 +140,12 @@ async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     let state = cluster.client_only(leader).state();
     let object = state.get_object_id("slow", "Test").await?;
     let quick = writes(&state, object, "before").await?;
-    let slow_id = u64::try_from(slow + 1)?;
     let by = millis(40);
-    let slowed = cluster.network().change(|rules| rules.slow(slow_id, by));
-    ensure!(slowed.is_ok(), "{slowed:?}");
+    cluster.slow(slow, by)?;
     let beside = writes(&state, object, "beside").await?;
     // Now the leader is the slow one: a write waits for a round trip to another node.
-    let leader_id = u64::try_from(leader + 1)?;
-    let slowed = cluster
-        .network()
-        .change(|rules| rules.slow(slow_id, Duration::ZERO).and(rules.slow(leader_id, by)));
-    ensure!(slowed.is_ok(), "{slowed:?}");
+    cluster.slow(slow, Duration::ZERO)?;
+    cluster.slow(leader, by)?;
     let through = writes(&state, object, "through").await?;
     report("writes: nobody slow", &quick);
     report("writes: one follower 40 ms away", &beside);
@@ -165,8 +155,7 @@ async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     cluster.heal();
 
     // Four round trips of 20 s would exceed the limit against hangs.
-    let slowed = cluster.network().change(|rules| rules.slow(slow_id, Duration::from_secs(10)));
-    ensure!(slowed.is_ok(), "{slowed:?}");
+    cluster.slow(slow, Duration::from_secs(10))?;
     let far = tokio::time::timeout(HANG, writes(&state, object, "far")).await;
     far.context("it waits for the slow follower")??;
     // Delayed bytes stay delayed, so the follower would need 10 s to catch up.
@@ -194,7 +183,7 @@ async fn acknowledged_writes_survive_partitions() -> anyhow::Result<()> {
     for _ in 0..scale(10, 3) {
         writers.go_on(20).await?;
         let (old, _) = cut_leader(&cluster, Cluster::partition).await?;
-        another_leads(&cluster, old).await?;
+        cluster.leader_other_than(old, HANG).await?;
         cluster.heal();
         cluster.written_everywhere().await?;
     }

@@ -61,10 +61,9 @@ async fn acknowledged_writes_survive_power_cuts_on_xfs() -> anyhow::Result<()> {
 }
 
 async fn survives(on: &str, make_disk: MakeDisk) -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let missing = || make_disk(base, DISK_BYTES).err().map(|error| format!("{error:#}"));
-    if let Some(why) = loopfs::unavailable(base).or_else(missing) {
-        return skip(&why);
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
+    if let Err(missing) = make_disk(base, DISK_BYTES) {
+        return skip(&format!("{missing:#}"));
     }
     let is_unsafe = std::env::var_os("HOLDFAST_POWER_CUT_UNSAFE").is_some();
     let cuts = scale(20, 2);

@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{
-    Awaited, Claimed, Client, Event, Instance, Lease, LeaseHolder, Opened, OpenedLease, Watch,
-    WatchFilter, WatchOptions,
+    Awaited, Claimed, Client, Event, Instance, OpenedLease, Watch, WatchFilter, WatchOptions,
 };
 use holdfast_cluster_tests::{
-    Cluster, HANG, Options, Percentiles, bound, millis, report, scale, wait_for,
+    Cluster, HANG, LONG_TTL, Options, Percentiles, bound, holder, lease, millis, report, scale,
+    wait_for,
 };
 use tokio::time::Instant;
 
-/// Outlives every test.
-const LONG: Duration = Duration::from_secs(3600);
 /// From a release to the grant at the next in line.
 const PUSHED_MAX: Duration = millis(100);
 const PUSHED_MEDIAN_MAX: Duration = millis(20);
@@ -26,23 +24,23 @@ async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Resul
     let client = cluster.client();
     let sources = client.change_sources();
     let source = sources.find_id("wanted").await?;
-    let owner = lease(&client, "owner").await?;
+    let owner = lease(&client, "owner", LONG_TTL).await?;
     let Claimed::Granted { mut token } = sources.claim(owner.id, source).await? else {
         bail!("nobody else is there")
     };
-    let mut line = Vec::new();
+    let mut queue = Vec::new();
     for nth in 0..waiters {
-        let waiter = lease(&client, &format!("waiter-{nth}")).await?;
+        let waiter = lease(&client, &format!("waiter-{nth}"), LONG_TTL).await?;
         let awaited = sources.await_claim(waiter.id, source).await?;
-        ensure!(awaited == Awaited::Waiting { ahead: line.len().try_into()? }, "{awaited:?}");
-        line.push(waiter);
+        ensure!(awaited == Awaited::Waiting { ahead: queue.len().try_into()? }, "{awaited:?}");
+        queue.push(waiter);
     }
     // Asking again changes nothing.
-    let again = sources.await_claim(line[1].id, source).await?;
+    let again = sources.await_claim(queue[1].id, source).await?;
     ensure!(again == Awaited::Waiting { ahead: 1 }, "{again:?}");
     // Every tenth dies, every tenth leaves.
     let mut expected = Vec::new();
-    for (nth, waiter) in line.iter().enumerate() {
+    for (nth, waiter) in queue.iter().enumerate() {
         match nth % 10 {
             3 => drop(client.masters().close_lease(waiter.id).await?),
             7 => ensure!(sources.stop_awaiting(waiter.id, source).await?, "it waited"),
@@ -84,7 +82,7 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     let client = cluster.client();
     let sources = client.change_sources();
     let source = sources.find_id("wanted").await?;
-    let heir = holder(&client, "heir").await?;
+    let heir = holder(&client, "heir", LONG_TTL).await?;
     let began = claim_and_die(&client, source, TTL).await?;
     let token = tokio::time::timeout(HANG, heir.await_claim(source)).await??;
     let took = began.elapsed();
@@ -97,13 +95,13 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     ensure!(heir.release(source, token).await?, "it was ours");
 
     // Who does not wait any more gets nothing.
-    let owner = holder(&client, "owner").await?;
+    let owner = holder(&client, "owner", LONG_TTL).await?;
     let Claimed::Granted { token } = owner.claim(source).await? else { bail!("it was free") };
     tokio::select! {
         granted = heir.await_claim(source) => bail!("it was owned: {granted:?}"),
-        waits = line_becomes(&client, source, 1) => waits?,
+        waits = queue_becomes(&client, source, 1) => waits?,
     }
-    line_becomes(&client, source, 0).await?;
+    queue_becomes(&client, source, 0).await?;
     ensure!(owner.release(source, token).await?, "it was ours");
     let found = sources.get(source).await?.context("it is there")?;
     ensure!(found.claimant.is_none(), "{found:?}");
@@ -122,7 +120,7 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
-    let heir = holder(&client, "heir").await?;
+    let heir = holder(&client, "heir", LONG_TTL).await?;
     let first = Instant::now();
     // A round shows nothing if a busy machine moved the lead less than twice within the ttl.
     let (took, elections) = loop {
@@ -166,18 +164,19 @@ async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
-    let owner = holder(&client, "owner").await?;
+    let owner = holder(&client, "owner", LONG_TTL).await?;
     let Claimed::Granted { mut token } = owner.claim(source).await? else { bail!("it was free") };
     let impatient = cluster.client_with(|config| config.call_timeout = CALL_TIMEOUT);
     let open = async |name: &str| {
         // An attempt that timed out may open its lease later, so each attempt has another name.
-        let opened =
-            async || holder(&impatient, &format!("{name}-{}", rand::random::<u32>())).await.ok();
+        let opened = async || {
+            holder(&impatient, &format!("{name}-{}", rand::random::<u32>()), LONG_TTL).await.ok()
+        };
         cluster.wait("a lease is opened within the call timeout", opened).await
     };
     let (early, late) = (open("early").await?, open("late").await?);
     let early = tokio::spawn(async move { (early.await_claim(source).await, early) });
-    line_becomes(&client, source, 1).await?;
+    queue_becomes(&client, source, 1).await?;
 
     let (leader, follower) = cluster.leader().await.map(|leader| (leader, (leader + 1) % 3))?;
     cluster.kill(leader);
@@ -217,8 +216,8 @@ async fn claim_and_die(client: &Client, source: i64, ttl: Duration) -> anyhow::R
 }
 
 /// Waits until so many leases wait for a change source.
-async fn line_becomes(client: &Client, source: i64, length: u64) -> anyhow::Result<()> {
-    let (sources, probe) = (client.change_sources(), lease(client, "probe").await?);
+async fn queue_becomes(client: &Client, source: i64, length: u64) -> anyhow::Result<()> {
+    let (sources, probe) = (client.change_sources(), lease(client, "probe", LONG_TTL).await?);
     let is_so = async || {
         let awaited = sources.await_claim(probe.id, source).await.ok()?;
         sources.stop_awaiting(probe.id, source).await.ok()?;
@@ -227,20 +226,6 @@ async fn line_becomes(client: &Client, source: i64, length: u64) -> anyhow::Resu
     wait_for(&format!("{length} leases wait"), HANG, is_so).await?;
     client.masters().close_lease(probe.id).await?;
     Ok(())
-}
-
-async fn lease(client: &Client, name: &str) -> anyhow::Result<Lease> {
-    match client.masters().open_lease(name, &Instance::random(), LONG).await? {
-        OpenedLease::Granted(lease) => Ok(lease),
-        held => bail!("{held:?}"),
-    }
-}
-
-async fn holder(client: &Client, name: &str) -> anyhow::Result<LeaseHolder> {
-    match LeaseHolder::open(client, name, &Instance::random(), LONG).await? {
-        Opened::Granted(holder) => Ok(holder),
-        Opened::HeldBy(by) => bail!("{by:?}"),
-    }
 }
 
 async fn watch(client: &Client, source: i64) -> anyhow::Result<Watch> {

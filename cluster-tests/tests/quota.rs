@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{Claimed, Client, Error, Instance, LeaseHolder, Opened};
+use holdfast_client::{Claimed, Client, Error, LeaseHolder};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
 use holdfast_cluster_tests::{
-    Cluster, Ended, Options, bound, bytes_below, is_timed, millis, report, scale, skip, wait_for,
+    Cluster, Ended, Options, bound, bytes_below, holder, is_timed, millis, report, scale, wait_for,
 };
 use holdfast_machine::grouped;
 use tokio::time::Instant;
@@ -50,8 +50,7 @@ impl AtWork {
         let spare = client.change_sources().find_id("spare").await?;
         // A master that is known: with its name comes growth.
         client.masters().find_id("known").await?;
-        let opened = LeaseHolder::open(&client, "at-work", &Instance::random(), bound(TTL)).await?;
-        let Opened::Granted(holder) = opened else { bail!("it is taken: {opened:?}") };
+        let holder = holder(&client, "at-work", bound(TTL)).await?;
         let Claimed::Granted { token } = holder.claim(source).await? else { bail!("it is free") };
         Ok(AtWork { client, holder, source, token, object, spare })
     }
@@ -74,9 +73,7 @@ impl AtWork {
         };
         ensure!(self.holder.release(self.spare, token).await.context("a release")?);
         // A session of its own, a lease of a known master, and its end.
-        let opened =
-            LeaseHolder::open(&self.client, "known", &Instance::random(), bound(TTL)).await;
-        let Opened::Granted(known) = opened.context("a lease")? else { bail!("it is free") };
+        let known = holder(&self.client, "known", bound(TTL)).await.context("a lease")?;
         known.close().await.context("the end of a lease")?;
         let owner = sources.get(self.source).await?.and_then(|source| source.claimant);
         ensure!(owner.context("it is owned")?.token == self.token, "it has changed hands");
@@ -122,6 +119,23 @@ impl Pile {
         ensure!(self.client.state().delete(self.object, &name).await.context("a delete")?);
         Ok(())
     }
+}
+
+/// Lets the master work while growth is refused, in a timed run for `lasts`. Returns the number of rounds.
+async fn stays_full(
+    at_work: &AtWork,
+    pile: &mut Pile,
+    reason: &str,
+    lasts: Duration,
+) -> anyhow::Result<u32> {
+    let (until, mut round) = (Instant::now() + lasts, 0);
+    while round < 3 || (is_timed() && Instant::now() < until) {
+        at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
+        let refused = pile.grow().await.err().context("there is no room")?;
+        ensure!(refused.reason() == Some(reason), "{refused}");
+        round += 1;
+    }
+    Ok(round)
 }
 
 /// A field of a refusal, as a number.
@@ -170,15 +184,7 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
     }
     wait_for_alarm(&cluster, "quota-full", 1).await?;
 
-    // In a timed run for longer than the lease would live by itself.
-    let until = Instant::now() + scale(5 * TTL, 2 * TTL);
-    let mut round = 0;
-    while round < 3 || (is_timed() && Instant::now() < until) {
-        at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
-        let refused = pile.grow().await.err().context("there is no room")?;
-        ensure!(refused.reason() == Some("QUOTA_FULL"), "{refused}");
-        round += 1;
-    }
+    let round = stays_full(&at_work, &mut pile, "QUOTA_FULL", scale(5 * TTL, 2 * TTL)).await?;
     let leader = cluster.leader().await?;
     let now = Exposition::of(&cluster, leader).await?;
     ensure!(now.value(r#"holdfast_alarm{name="quota-full"}"#) == Some(1.0));
@@ -264,10 +270,7 @@ fn floor() -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        return skip(&why);
-    }
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
     let disk = LoopFs::create(base, DISK)?;
     let data_dirs = Some((1..=3).map(|node| disk.path().join(format!("n{node}"))).collect());
     let options = Options { args: floor(), data_dirs, ..Options::default() };
@@ -284,14 +287,7 @@ async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Resu
         ensure!(refused.to_string().contains(&grouped(told)), "{refused}");
     }
     wait_for_alarm(&cluster, "disk-low", 3).await?;
-    let until = Instant::now() + scale(10 * TTL, 2 * TTL);
-    let mut round = 0;
-    while round < 3 || (is_timed() && Instant::now() < until) {
-        at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
-        let refused = pile.grow().await.err().context("there is no room")?;
-        ensure!(refused.reason() == Some("DISK_FULL"), "{refused}");
-        round += 1;
-    }
+    let round = stays_full(&at_work, &mut pile, "DISK_FULL", scale(10 * TTL, 2 * TTL)).await?;
     pile.shrink().await?;
     status_says(&cluster, 6, "disk-low: ")?;
     report(
@@ -350,10 +346,7 @@ async fn deleted_data_takes_no_disk_space_before_long() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        return skip(&why);
-    }
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
     let disk = LoopFs::create(base, DISK)?;
     let others = tempfile::tempdir()?;
     let data_dirs =
@@ -367,10 +360,7 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
     ensure!(cluster.leader().await? == 0, "n1 leads");
 
     let filler = fill(&disk.path(), FLOOR - (1 << 20))?;
-    wait_for("another node leads", bound(NOTICED_WITHIN), || async {
-        cluster.leader_now().await.filter(|leader| *leader != 0)
-    })
-    .await?;
+    cluster.leader_other_than(0, bound(NOTICED_WITHIN)).await?;
     wait_for_alarm(&cluster, "disk-low", 1).await?;
     for round in 0..scale(10, 3) {
         pile.grow().await.context("the other two have room")?;
@@ -378,10 +368,7 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
     }
     // It is given the lead once more, and does not keep it.
     admin.move_lead(Some(1)).await?;
-    wait_for("another node leads again", bound(NOTICED_WITHIN), || async {
-        cluster.leader_now().await.filter(|leader| *leader != 0)
-    })
-    .await?;
+    cluster.leader_other_than(0, bound(NOTICED_WITHIN)).await?;
     std::fs::remove_file(filler)?;
     wait_for_alarm(&cluster, "disk-low", 0).await?;
     admin.move_lead(Some(1)).await?;

@@ -8,9 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{Claimed, Client, Instance, OpenedLease};
+use holdfast_client::{Claimed, Client};
 use holdfast_cluster_tests::{
-    Chaos, Cluster, HANG, Kill, Options, Percentiles, is_full, millis, report, scale,
+    Chaos, Cluster, HANG, Kill, LONG_TTL, Options, Percentiles, is_full, lease, millis, report,
+    scale,
 };
 use tokio::sync::{Barrier, watch};
 use tokio::time::Instant;
@@ -21,8 +22,6 @@ const OPEN_EVERY: Duration = millis(50);
 /// Races in flight at small scale, at most: an unoptimised cluster cannot keep the pace.
 const IN_FLIGHT_MAX: usize = 2;
 const DOWN_FOR: Duration = millis(500);
-/// Outlives every run: no lease of this test may lapse.
-const TTL: Duration = Duration::from_secs(3600);
 
 fn clients() -> usize {
     scale(32, 6)
@@ -167,11 +166,7 @@ async fn racers(cluster: &Cluster) -> anyhow::Result<Vec<Racer>> {
     let mut racers = Vec::new();
     for number in 0..clients() {
         let client = cluster.client_on(number % cluster.size());
-        let opened = client
-            .masters()
-            .open_lease(&format!("master-{number}"), &Instance::random(), TTL)
-            .await?;
-        let OpenedLease::Granted(lease) = opened else { bail!("lease of {number}: {opened:?}") };
+        let lease = lease(&client, &format!("master-{number}"), LONG_TTL).await?;
         racers.push(Racer { number, client, object, master: lease.master, lease: lease.id });
     }
     Ok(racers)

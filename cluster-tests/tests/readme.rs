@@ -1,11 +1,11 @@
 //! README.md says what is so: its commands run and print what it says, its Rust is that of an example.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::path::Path;
+use std::process::Output;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{HANG, PATIENCE, holdfast, slow_elections};
+use holdfast_cluster_tests::{Ended, HANG, User, holdfast, slow_elections};
 
 /// The address of the first node, on the default ports.
 const FIRST_NODE: &str = "127.0.0.1:7480";
@@ -13,33 +13,20 @@ const FIRST_NODE: &str = "127.0.0.1:7480";
 const PRINTS: &str = "#=>";
 
 /// A directory to run commands in, with a local cluster of its own. Dropping it deletes both.
-struct Scratch {
-    dir: tempfile::TempDir,
-    holdfast: PathBuf,
-}
+struct Scratch(User);
 
 impl Scratch {
     fn new() -> anyhow::Result<Scratch> {
-        let scratch = Scratch { dir: tempfile::tempdir()?, holdfast: holdfast()? };
-        std::os::unix::fs::symlink(root().join("scripts"), scratch.dir.path().join("scripts"))?;
-        Ok(scratch)
+        let mut user = User::new()?;
+        user.env = slow_elections();
+        Ended::of(user.command("ln").arg("-s").arg(root().join("scripts")), HANG)?.ok()?;
+        Ok(Scratch(user))
     }
 
     fn run(&self, line: &str) -> anyhow::Result<Output> {
-        let beside = self.holdfast.parent().context("it is in a directory")?;
-        let path = std::env::var("PATH").unwrap_or_default();
-        Command::new("sh")
-            .args(["-c", line])
-            .current_dir(&self.dir)
-            .env("PATH", format!("{}:{path}", beside.display()))
-            .env("HOLDFAST_BIN", &self.holdfast)
-            .env("XDG_STATE_HOME", self.dir.path())
-            .env("XDG_DATA_HOME", self.dir.path())
-            .envs([PATIENCE])
-            .envs(slow_elections())
-            .stdin(Stdio::null())
-            .output()
-            .with_context(|| format!("run {line}"))
+        let mut shell = self.0.command("sh");
+        shell.args(["-c", line]).env("HOLDFAST_BIN", holdfast()?);
+        shell.output().with_context(|| format!("run {line}"))
     }
 
     /// Runs a line of the page, which must do and print what the page says.
@@ -67,9 +54,7 @@ impl Scratch {
         }
         Ok(())
     }
-}
 
-impl Scratch {
     /// The client address of a node.
     fn address(&self) -> anyhow::Result<String> {
         let listed: serde_json::Value =
@@ -86,14 +71,6 @@ impl Scratch {
                 return Ok(());
             }
             ensure!(began.elapsed() < HANG, "{command}: {output:?}");
-        }
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if let Err(error) = self.run("holdfast down --purge") {
-            eprintln!("down: {error:#}");
         }
     }
 }

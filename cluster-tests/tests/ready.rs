@@ -158,15 +158,12 @@ async fn logs_are_json_where_that_is_asked_for() -> anyhow::Result<()> {
 }
 
 /// Starts a node as a unit of `Type=notify`, and returns as soon as the unit counts as started.
-fn start_unit(dir: &Path, [client, peer]: [&str; 2], more: &[&str]) -> anyhow::Result<NodeProcess> {
+fn start_unit(dir: &Path, ports: &[ports::Port], more: &[&str]) -> anyhow::Result<NodeProcess> {
     let path = |name| dir.join(name).to_string_lossy().into_owned();
     let manager = UnixDatagram::bind(path("notify"))?;
     manager.set_read_timeout(Some(HANG))?;
-    let args = ["serve", "--data-dir", &path("data"), "--client-addr", client, "--peer-addr", peer];
-    let args = args.iter().chain(more).map(|&arg| arg.to_owned()).collect();
     let env = vec![("NOTIFY_SOCKET".to_owned(), path("notify"))];
-    let mut node = NodeProcess::new(args, env, &dir.join("log"))?;
-    node.start()?;
+    let node = NodeProcess::serve(&dir.join("data"), ports, more, env)?;
     let mut said = [0; 64];
     manager.recv(&mut said)?;
     ensure!(said.starts_with(b"READY=1"));
@@ -177,9 +174,8 @@ fn start_unit(dir: &Path, [client, peer]: [&str; 2], more: &[&str]) -> anyhow::R
 #[test]
 fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(3)?);
-    let [client, peer, nobody] = [0, 1, 2].map(|nth| ports[nth].address());
-    let _node = start_unit(dir.path(), [&client, &peer], &["--join", &nobody])?;
-    std::net::TcpStream::connect(client)?;
+    let _node = start_unit(dir.path(), &ports, &["--join", &ports[2].address()])?;
+    std::net::TcpStream::connect(ports[0].address())?;
     Ok(())
 }
 
@@ -187,8 +183,7 @@ fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()>
 #[test]
 fn a_new_cluster_has_its_admin_when_its_unit_has_started() -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);
-    let [client, peer] = [0, 1].map(|nth| ports[nth].address());
-    let _node = start_unit(dir.path(), [&client, &peer], &["--form", "--secure"])?;
+    let _node = start_unit(dir.path(), &ports, &["--form", "--secure"])?;
     ensure!(dir.path().join("data/admin.credential").exists());
     Ok(())
 }

@@ -2,22 +2,19 @@
 //! and its directory another inode number. // N1
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::ensure;
 use holdfast_cluster_tests::loopfs::{self, LoopFs, Overlay};
-use holdfast_cluster_tests::{Cluster, HANG, Options, skip};
+use holdfast_cluster_tests::{Cluster, HANG, Options};
 
 /// Sparse, and above the disk that a node keeps free.
 const DISK_BYTES: u64 = 1 << 30;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_is_recognised_after_a_reboot() -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        return skip(&why);
-    }
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
     let disks = || {
         Ok::<_, anyhow::Error>([
             LoopFs::create(base, DISK_BYTES)?,

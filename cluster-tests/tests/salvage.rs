@@ -4,39 +4,14 @@
 //! made `recover` refuse the whole state.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::ensure;
 use holdfast_client::persistence::{Filter, Object, Store as _};
-use holdfast_cluster_tests::{Cluster, Ended, Options};
-use serde_json::{Value, json};
+use holdfast_cluster_tests::{Cluster, Options, copy_dir};
+use serde_json::json;
 
 use crate::damage::files;
-use crate::damaged_body::{body, damage_at_rest, flip, stop, store};
-
-/// Runs a command line; `@` is the directory of the cluster.
-fn run(cluster: &Cluster, line: &str) -> anyhow::Result<Ended> {
-    let line = line.replace('@', &cluster.dir().to_string_lossy());
-    cluster.command(&line.split(' ').collect::<Vec<_>>())
-}
-
-fn json(cluster: &Cluster, line: &str) -> anyhow::Result<Value> {
-    let ended = run(cluster, &format!("{line} -o json"))?;
-    ensure!(ended.code == Some(0), "{line}: {ended:?}");
-    Ok(serde_json::from_str(&ended.stdout)?)
-}
-
-fn refused(cluster: &Cluster, line: &str, words: &[&str]) -> anyhow::Result<()> {
-    let ended = run(cluster, line)?;
-    let says_it = words.iter().all(|words| ended.stderr.contains(words));
-    ensure!(ended.code == Some(8) && says_it, "{line}: {ended:?}");
-    Ok(())
-}
-
-fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    ensure!(Command::new("cp").arg("-a").args([from, to]).status()?.success(), "cp");
-    Ok(())
-}
+use crate::damaged_body::{body, damage_at_rest, flip, store};
 
 /// Changes one bit of the entry that has this text.
 fn damage_entry(dir: &Path, text: &str) -> anyhow::Result<()> {
@@ -50,61 +25,59 @@ fn damage_entry(dir: &Path, text: &str) -> anyhow::Result<()> {
 async fn a_single_node_loses_only_what_is_damaged() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let [dir, behind, hit] = ["n1", "behind", "hit"].map(|name| cluster.dir().join(name));
-    json(&cluster, "state set poller in-the-state 1")?;
+    cluster.json("state set poller in-the-state 1")?;
     let lost = store(&cluster, 0).save(&Object::new("Job", body(1))).await?;
     let kept = store(&cluster, 0).save(&Object::new("Job", body(2))).await?;
-    stop(&cluster, 0).await?;
+    cluster.stop(0).await?;
 
     // The stored state has the damaged entry.
     damage_entry(&dir, "in-the-state")?;
     for line in ["recover @/n1", "backup @/file --data-dir @/n1"] {
-        ensure!(json(&cluster, line)?["lost"] == json!({ "entries": null, "objects": [] }));
+        ensure!(cluster.json(line)?["lost"] == json!({ "entries": null, "objects": [] }));
     }
-    copy(&dir, &behind)?;
+    copy_dir(&dir, &behind)?;
     cluster.start_node(0)?;
     cluster.settled().await?;
     ensure!(cluster.log(0)?.contains("repaired without loss"), "{}", cluster.log(0)?);
-    json(&cluster, "state set poller before-the-damage 2")?;
-    json(&cluster, "state set poller in-the-damage 3")?;
-    stop(&cluster, 0).await?;
+    cluster.json("state set poller before-the-damage 2")?;
+    cluster.json("state set poller in-the-damage 3")?;
+    cluster.stop(0).await?;
 
     // The earlier state with the later log, as after a crash.
-    copy(&behind, &hit)?;
+    copy_dir(&behind, &hit)?;
     std::fs::remove_dir_all(hit.join("raft-log"))?;
-    copy(&dir.join("raft-log"), &hit)?;
+    copy_dir(&dir.join("raft-log"), &hit.join("raft-log"))?;
     damage_entry(&hit, "in-the-damage")?;
-    refused(
-        &cluster,
-        "serve --data-dir @/hit --moved --client-addr 127.0.0.1:0 --peer-addr 127.0.0.1:0",
-        &["store-damaged"],
-    )?;
+    cluster
+        .run("serve --data-dir @/hit --moved --client-addr 127.0.0.1:0 --peer-addr 127.0.0.1:0")?
+        .fails(8, &["store-damaged"])?;
     damage_at_rest(&hit, &body(1))?;
     std::fs::write(hit.join("LIFE"), "noise")?;
-    refused(&cluster, "recover @/hit", &["LIFE", "move it away"])?;
+    cluster.run("recover @/hit")?.fails(8, &["LIFE", "move it away"])?;
     std::fs::remove_file(hit.join("LIFE"))?;
     for line in ["recover @/hit --into @/new", "backup @/file --data-dir @/hit --verify"] {
-        refused(&cluster, line, &["--salvage", "log entries", &format!("object {lost} ")])?;
+        cluster.run(line)?.fails(8, &["--salvage", "log entries", &format!("object {lost} ")])?;
     }
-    let backup = json(&cluster, "backup @/file --data-dir @/hit --verify --salvage")?;
+    let backup = cluster.json("backup @/file --data-dir @/hit --verify --salvage")?;
     let object = json!({ "namespace": "default", "id": lost.to_string(), "class": "Job" });
     ensure!(backup["lost"]["objects"] == json!([object]), "{backup}");
 
     // Another directory has the body.
-    copy(&hit, &cluster.dir().join("twin"))?;
-    let both = json(&cluster, "recover @/behind @/twin --salvage --into @/both")?;
+    copy_dir(&hit, &cluster.dir().join("twin"))?;
+    let both = cluster.json("recover @/behind @/twin --salvage --into @/both")?;
     ensure!(
         both["best"]["lost"]["objects"] == json!([object]) && both["lost"]["objects"] == json!([]),
         "{both}"
     );
 
     std::fs::remove_dir_all(&dir)?;
-    ensure!(json(&cluster, "recover @/hit --salvage --into @/n1")?["lost"] == backup["lost"]);
+    ensure!(cluster.json("recover @/hit --salvage --into @/n1")?["lost"] == backup["lost"]);
     cluster.start_node(0)?;
     cluster.settled().await?;
     for (key, value) in
         [("in-the-state", "1\n"), ("before-the-damage", "2\n"), ("in-the-damage", "")]
     {
-        ensure!(run(&cluster, &format!("state get poller {key}"))?.stdout == value, "{key}");
+        ensure!(cluster.run(&format!("state get poller {key}"))?.stdout == value, "{key}");
     }
     ensure!(store(&cluster, 0).list(&Filter::default()).await? == [kept]);
     ensure!(store(&cluster, 0).load(kept).await?.root().body == body(2));

@@ -124,12 +124,7 @@ async fn look(store: Arc<dyn Store>, is_over: watch::Receiver<bool>) -> anyhow::
 async fn trees(store: &Arc<dyn Store>) -> anyhow::Result<BTreeSet<Id>> {
     let listing = tokio::time::timeout(HANG, whole_listing(store)).await;
     let all = listing.with_context(|| format!("no listing was whole within {HANG:?}"))??;
-    let (roots, leaves): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|listed| listed.class_name == saver::ROOT);
-    let of_roots = roots.iter().map(|root| saver::leaves_of(&root.metadata));
-    let expected: usize = of_roots.sum::<anyhow::Result<usize>>()?;
-    ensure!(leaves.len() == expected, "{} leaves, and not {expected}", leaves.len());
-    Ok(roots.into_iter().map(|root| root.id).collect())
+    saver::roots(&all)
 }
 
 /// All there is at one moment. A listing that breaks off with its node is begun again.

@@ -3,13 +3,12 @@
 //! At 1cde42b the stream that the leader had given up went on taking entries from the next one. The follower ended
 //! with "entry 240 does not follow the log", or the leader stopped purging.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
 use holdfast_client::State;
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, Options, bytes_below, millis, report, scale, skip};
+use holdfast_cluster_tests::{Cluster, Options, bytes_below, millis, report, scale};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -41,15 +40,11 @@ async fn write(state: State, bytes: usize, stop: watch::Receiver<bool>) -> anyho
 async fn stall_often(log: Log, disk: &LoopFs) -> anyhow::Result<()> {
     let others = tempfile::tempdir()?;
     let dirs = [others.path().join("n1"), others.path().join("n2"), disk.path().join("n3")];
-    let short = [
-        format!("--snapshot-every-entries={SNAPSHOT_EVERY}"),
-        format!("--log-keep-entries={KEEP}"),
-    ];
-    let (args, bytes) = match log {
-        Log::Short => (short.to_vec(), 20_000),
-        Log::Large => (Vec::new(), 60_000),
+    let options = Options { data_dirs: Some(dirs.to_vec()), ..Options::default() };
+    let (options, bytes) = match log {
+        Log::Short => (options.with_short_log((SNAPSHOT_EVERY, KEEP)), 20_000),
+        Log::Large => (options, 60_000),
     };
-    let options = Options { data_dirs: Some(dirs.to_vec()), args, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
     let (stop, stopped) = watch::channel(false);
     let writer = tokio::spawn(write(cluster.client().state(), bytes, stopped));
@@ -86,10 +81,7 @@ async fn stall_often(log: Log, disk: &LoopFs) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_node_ends_and_the_log_keeps_its_limit() -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        return skip(&why);
-    }
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
     let run = async |log: &Log| stall_often(*log, &LoopFs::create(base, 2 << 30)?).await;
     let logs = scale(&[Log::Short, Log::Large][..], &[Log::Short]);
     futures::future::try_join_all(logs.iter().map(run)).await.map(drop)

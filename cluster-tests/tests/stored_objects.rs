@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::channel::mpsc;
 use futures::{SinkExt as _, StreamExt as _};
-use holdfast_cluster_tests::{Cluster, HANG, Options, bound, report, scale};
+use holdfast_cluster_tests::{
+    Cluster, HANG, Memory, Options, bound, connect, noise, report, scale,
+};
 use holdfast_machine::grouped;
 use holdfast_proto::v1;
 use holdfast_proto::v1::load_piece::Piece;
@@ -15,7 +17,6 @@ use holdfast_proto::v1::upload_request::Staged;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
-use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
 use crate::raw::{Answer, Raw};
@@ -37,17 +38,12 @@ struct Loaded {
 
 impl Caller {
     async fn on_leader_and_follower(cluster: &Cluster) -> anyhow::Result<Vec<Caller>> {
-        let mut callers = Vec::new();
-        for index in [cluster.leader().await?, cluster.follower().await?] {
-            callers.push(Caller::on(cluster, index).await?);
-        }
-        Ok(callers)
+        let both = Raw::on_leader_and_follower(cluster).await?;
+        Ok(both.into_iter().map(|raw| Caller { raw }).collect())
     }
 
     async fn on(cluster: &Cluster, index: usize) -> anyhow::Result<Caller> {
-        let endpoint = format!("http://{}", cluster.endpoint(index));
-        let channel = Channel::from_shared(endpoint)?.connect().await?;
-        Ok(Caller { raw: Raw::on(channel).await? })
+        Ok(Caller { raw: Raw::on(connect(&cluster.endpoint(index)).await?).await? })
     }
 
     async fn lease(&mut self, count: u32) -> Answer<u64> {
@@ -172,14 +168,6 @@ fn objects(objects: Vec<v1::StagedObject>) -> Staged {
     Staged::Objects(v1::StagedObjects { objects })
 }
 
-/// Bytes that no compression and no other chunk has.
-fn bytes(seed: u64, len: usize) -> Vec<u8> {
-    let mut reader = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
-    let mut bytes = vec![0; len];
-    reader.fill(&mut bytes);
-    bytes
-}
-
 /// The messages that stage one object of this body, a chunk a message.
 fn chunked(id: u64, body: &[u8]) -> Vec<Staged> {
     let hash = |chunk: &[u8]| blake3::hash(chunk).as_bytes().to_vec();
@@ -208,14 +196,14 @@ async fn what_is_saved_on_one_node_is_loaded_on_another() -> anyhow::Result<()> 
         let (first, saved) = {
             let caller = &mut callers[turn];
             let first = caller.lease(4).await?;
-            let bodies = [bytes(1, 10), Vec::new(), bytes(2, 700_000)];
+            let bodies = [noise(1, 10), Vec::new(), noise(2, 700_000)];
             let objects = (first..).zip(&bodies).map(|(id, body)| small(id, body)).collect();
             (first, caller.save(objects).await?)
         };
         let caller = &mut callers[1 - turn];
         let (at, loaded) = caller.load(vec![first + 3, first + 2, first, first + 1]).await?;
         ensure!(at >= saved && loaded.len() == 3, "{at}, {} objects", loaded.len());
-        ensure!(loaded[&(first + 2)].body == bytes(2, 700_000), "another body");
+        ensure!(loaded[&(first + 2)].body == noise(2, 700_000), "another body");
         ensure!(loaded.values().all(|o| o.record.mod_revision == saved), "{loaded:?}");
         ensure!(caller.remove(vec![first, first + 3]).await? == 1);
         ensure!(callers[turn].load(vec![first]).await?.1.is_empty(), "it was removed");
@@ -282,18 +270,18 @@ async fn limits_are_refused_with_their_numbers() -> anyhow::Result<()> {
     for caller in &mut Caller::on_leader_and_follower(&cluster).await? {
         let first = caller.lease(3).await?;
         let full = (1 << 20) - "Job".len();
-        caller.save(vec![small(first, &bytes(3, full))]).await?;
-        refused(caller.save(vec![small(first, &bytes(3, full + 1))]).await, "OUT_OF_BOUNDS")?;
+        caller.save(vec![small(first, &noise(3, full))]).await?;
+        refused(caller.save(vec![small(first, &noise(3, full + 1))]).await, "OUT_OF_BOUNDS")?;
         refused(caller.save(vec![small(first + 3, b"body")]).await, "UNISSUED_ID")?;
         refused(caller.lease(65_537).await, "OUT_OF_BOUNDS")?;
         refused(caller.load(vec![first; 65_537]).await, "OUT_OF_BOUNDS")?;
         let upload = caller.open().await?;
         let one = |staged| vec![staged];
-        let at_most = Staged::Chunk(bytes(4, CHUNK));
+        let at_most = Staged::Chunk(noise(4, CHUNK));
         ensure!(caller.stage(upload, one(at_most)).await.0 == 1);
-        let beyond = caller.stage(upload, one(Staged::Chunk(bytes(4, CHUNK + 1)))).await;
+        let beyond = caller.stage(upload, one(Staged::Chunk(noise(4, CHUNK + 1)))).await;
         ensure!(beyond.1.is_some_and(|status| reason(&status) == "OUT_OF_BOUNDS"));
-        let hash = blake3::hash(&bytes(4, CHUNK)).as_bytes().to_vec();
+        let hash = blake3::hash(&noise(4, CHUNK)).as_bytes().to_vec();
         let of = |chunks: Vec<Vec<u8>>| {
             let body = Vec::new();
             objects(vec![v1::StagedObject { record: record(first, "Job", &[]), body, chunks }])
@@ -324,11 +312,12 @@ async fn a_64_mib_object_makes_new_nodes_grow_by_less_than_half_of_it() -> anyho
     let mut callers = Caller::on_leader_and_follower(&cluster).await?;
     let count = scale(5, 1);
     let first = callers[0].lease(count).await?;
+    let pids: Vec<u32> = (0..3).filter_map(|index| cluster.pid(index)).collect();
     for nth in 0..count {
         // The first one finds nodes that have just started.
-        let before = memory(&cluster, "VmRSS")?;
-        forget_peaks(&cluster)?;
-        let (id, body) = (first + u64::from(nth), bytes(5 + u64::from(nth), LARGEST));
+        let before =
+            pids.iter().map(|pid| Memory::reset_peak(*pid)).collect::<Result<Vec<_>, _>>()?;
+        let (id, body) = (first + u64::from(nth), noise(5 + u64::from(nth), LARGEST));
         let messages = chunked(id, &body);
         let turn = nth as usize % callers.len();
         let (upload, began) = (callers[turn].open().await?, Instant::now());
@@ -340,8 +329,11 @@ async fn a_64_mib_object_makes_new_nodes_grow_by_less_than_half_of_it() -> anyho
             let (_, loaded) = caller.load(vec![id]).await?;
             ensure!(loaded[&id].body == body, "another body");
         }
-        let grown: Vec<i64> =
-            memory(&cluster, "VmHWM")?.iter().zip(&before).map(|(now, was)| now - was).collect();
+        let growth = |(pid, was): (&u32, &Memory)| {
+            Ok(Memory::of(*pid)?.most_kib.saturating_sub(was.now_kib))
+        };
+        let grown: Vec<u64> =
+            pids.iter().zip(&before).map(growth).collect::<anyhow::Result<_>>()?;
         report(
             &format!("64 MiB object, {} of {count}", nth + 1),
             format!(
@@ -355,49 +347,27 @@ async fn a_64_mib_object_makes_new_nodes_grow_by_less_than_half_of_it() -> anyho
     cluster.finish().await
 }
 
-/// What a line of proc(5)'s `status` says of the memory of each node's process, in KiB.
-fn memory(cluster: &Cluster, line: &str) -> anyhow::Result<Vec<i64>> {
-    let of_node = |index| {
-        let pid = cluster.pid(index).context("it runs")?;
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let mut lines = status.lines().filter_map(|found| found.strip_prefix(line));
-        let value = lines.find_map(|rest| rest.strip_prefix(':')).context("such a line")?;
-        Ok(value.trim().trim_end_matches(" kB").parse()?)
-    };
-    (0..cluster.size()).map(of_node).collect()
-}
-
-/// Lets `VmHWM` count from now on: see `clear_refs` in proc(5).
-fn forget_peaks(cluster: &Cluster) -> anyhow::Result<()> {
-    (0..cluster.size()).try_for_each(|index| {
-        let pid = cluster.pid(index).context("it runs")?;
-        Ok(std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?)
-    })
-}
-
 // P2 G1 N3
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_outlive_restarts_and_come_with_snapshots() -> anyhow::Result<()> {
-    let args = ["--snapshot-every-entries", "60", "--log-keep-entries", "10"];
-    let args = args.map(str::to_owned).to_vec();
-    let cluster = Cluster::start(3, Options { args, ..Options::default() }).await?;
+    let cluster = Cluster::start(3, Options::default().with_short_log((60, 10))).await?;
     let (away, leader) = (cluster.follower().await?, cluster.leader().await?);
     let had = cluster.status(away).await?.last_log_index;
     cluster.kill(away);
     let mut caller = Caller::on(&cluster, leader).await?;
     let first = caller.lease(300).await?;
-    let body = bytes(7, 3 << 20);
+    let body = noise(7, 3 << 20);
     let upload = caller.open().await?;
     ensure!(caller.stage(upload, chunked(first, &body)).await.1.is_none());
     caller.commit(upload, 1).await?;
     for nth in 1..200 {
-        caller.save(vec![small(first + nth, &bytes(nth, 1000))]).await?;
+        caller.save(vec![small(first + nth, &noise(nth, 1000))]).await?;
     }
     caller.remove((first + 100..first + 150).collect()).await?;
     let began = Instant::now();
     while cluster.status(leader).await?.purged_index <= had {
         ensure!(began.elapsed() < bound(Duration::from_secs(20)), "the log is not purged");
-        caller.save(vec![small(first + 1, &bytes(1, 1000))]).await?;
+        caller.save(vec![small(first + 1, &noise(1, 1000))]).await?;
     }
     cluster.start_node(away)?;
     cluster.settled().await?;
@@ -405,7 +375,7 @@ async fn bodies_outlive_restarts_and_come_with_snapshots() -> anyhow::Result<()>
     let ids: Vec<u64> = (first..first + 300).collect();
     let expected = |loaded: &BTreeMap<u64, Loaded>| {
         let small =
-            |(id, object): (&u64, &Loaded)| *id == first || object.body == bytes(id - first, 1000);
+            |(id, object): (&u64, &Loaded)| *id == first || object.body == noise(id - first, 1000);
         loaded.len() == 150 && loaded[&first].body == body && loaded.iter().all(small)
     };
     let mut back = Caller::on(&cluster, away).await?;
@@ -513,7 +483,7 @@ async fn an_upload_goes_on_over_another_node_when_the_leader_dies() -> anyhow::R
         [Caller::on(&cluster, leader).await?, Caller::on(&cluster, (leader + 1) % 3).await?];
     let first = callers[0].lease(1).await?;
     let upload = callers[0].open().await?;
-    let body = bytes(8, 8 << 20);
+    let body = noise(8, 8 << 20);
     let messages = chunked(first, &body);
     let mut numbered = (1..).zip(messages.clone()).map(|(number, staged)| v1::UploadRequest {
         upload_id: upload,

@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
 use futures::{StreamExt as _, stream};
 use holdfast_client::{LockOptions, WatchOptions};
-use holdfast_cluster_tests::{Cluster, HANG, Options, scale, wait_for};
+use holdfast_cluster_tests::{Cluster, HANG, Options, connect, scale, wait_for};
 use holdfast_proto::v1;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -26,8 +26,7 @@ const STATUS: &str = "/holdfast.v1.Cluster/Status";
 
 async fn one_node() -> anyhow::Result<(Cluster, Channel)> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    let channel =
-        Channel::from_shared(format!("http://{}", cluster.endpoint(0)))?.connect().await?;
+    let channel = connect(&cluster.endpoint(0)).await?;
     Ok((cluster, channel))
 }
 

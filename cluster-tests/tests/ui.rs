@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released, skip};
+use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdout, Command};
@@ -92,7 +92,7 @@ impl Ui {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::Result<()> {
-    let cluster = Cluster::start(2, Options { secured: true, ..Options::default() }).await?;
+    let cluster = Cluster::start_secured(2).await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("git-main").await?;
     for name in ["first-master", "second-master"] {
@@ -141,10 +141,8 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
     let again = ui.link().await?;
     ui.open(&again).await?;
 
+    cluster.ok("clients add other --namespace other --file @/other.credential")?;
     let file = cluster.dir().join("other.credential");
-    let words =
-        ["clients", "add", "other", "--namespace", "other", "--file", &file.to_string_lossy()];
-    cluster.succeed(&words)?;
     let mut other = Ui::start(&cluster.endpoint(0), &file, Path::new("true"))?;
     let link = other.link().await?;
     let page = other.shows(&cluster, &other.open(&link).await?, 200, "became the leader").await?;
@@ -159,12 +157,7 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_an_older_release_have_no_page() -> anyhow::Result<()> {
-    let program = match released("1cde42b") {
-        Ok(program) => Some(program),
-        Err(why) => return skip(&why),
-    };
+    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
     let cluster = Cluster::start(1, Options { program, ..Options::default() }).await?;
-    let ended = cluster.command(&["ui", "--no-open"])?;
-    ensure!(ended.code == Some(5) && ended.stderr.contains("upgrade one node"), "{ended:?}");
-    Ok(())
+    cluster.run("ui --no-open")?.fails(5, &["upgrade one node"])
 }

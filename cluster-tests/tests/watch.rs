@@ -6,11 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{
-    Client, Error, Event, Instance, LeaseHolder, Opened, Watch, WatchFilter, WatchOptions,
-};
+use holdfast_client::{Client, Error, Event, Watch, WatchFilter, WatchOptions};
 use holdfast_cluster_tests::{
-    Chaos, Cluster, HANG, Options, bound, millis, report, scale, wait_for,
+    Chaos, Cluster, HANG, LONG_TTL, Memory, Options, bound, connect, holder, millis, report, scale,
+    wait_for,
 };
 use holdfast_proto::v1;
 use holdfast_proto::v1::watch_client::WatchClient;
@@ -63,12 +62,7 @@ async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Res
         });
     }
     let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), millis(500));
-    let began = Instant::now();
-    while chaos.kills().len() < kills_min {
-        ensure!(began.elapsed() < scale(5 * HANG, HANG), "too few kills");
-        ensure!(chaos.is_running(), "the killing stopped: {:#}", chaos.stop().await.unwrap_err());
-        tokio::time::sleep(millis(100)).await;
-    }
+    chaos.wait_for_kills(kills_min).await?;
     over.store(true, Ordering::Relaxed);
     let mut expected: Vec<Put> = Vec::new();
     while let Some(written) = writing.join_next().await {
@@ -143,9 +137,10 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
     let mut streams = Vec::new();
     for _ in 0..readers {
         // A connection each, or they would share one window.
-        streams.push(open(&channel(&cluster, 0).await?, from(object, 0)).await?);
+        streams.push(open(&connect(&cluster.endpoint(0)).await?, from(object, 0)).await?);
     }
-    let before = resident_bytes(&cluster, 0)?;
+    let pid = cluster.pid(0).context("it runs")?;
+    let before = Memory::of(pid)?.now_kib;
     let mut last = 0;
     for nth in 0..writes {
         let value = vec![u8::try_from(nth % 251)?; value_bytes];
@@ -161,7 +156,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
         (cluster.status(0).await.ok()?.watches == 1).then_some(())
     })
     .await?;
-    let grown = resident_bytes(&cluster, 0)?.saturating_sub(before);
+    let grown = Memory::of(pid)?.now_kib.saturating_sub(before) << 10;
     report(
         "readers that stopped reading",
         format!(
@@ -177,7 +172,8 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
         ensure!(reason == "SLOW_READER", "{status:?}");
         let cut_at: u64 = fields.get("last").context("the last revision is missing")?.parse()?;
         ensure!(revisions.last().is_none_or(|sent| *sent <= cut_at), "{cut_at}: {revisions:?}");
-        let mut resumed = open(&channel(&cluster, 0).await?, from(object, cut_at + 1)).await?;
+        let mut resumed =
+            open(&connect(&cluster.endpoint(0)).await?, from(object, cut_at + 1)).await?;
         while revisions.last() != Some(&last) {
             let response = resumed.message().await?.context("it ended")?;
             revisions.extend(response.events.iter().map(|event| event.revision));
@@ -196,7 +192,7 @@ async fn node_without_a_leader_ends_its_watches() -> anyhow::Result<()> {
     let client = cluster.client();
     let object = client.state().get_object_id("watched", "Test").await?;
     let left = cluster.follower().await?;
-    let channel = channel(&cluster, left).await?;
+    let channel = connect(&cluster.endpoint(left)).await?;
     let mut stream = open(&channel, from(object, 0)).await?;
     let others: Vec<usize> = cluster.running().into_iter().filter(|index| *index != left).collect();
     for index in &others {
@@ -252,7 +248,7 @@ async fn history_is_bounded_and_says_where_it_begins() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_has_1024_watches_and_no_more() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    let channel = channel(&cluster, 0).await?;
+    let channel = connect(&cluster.endpoint(0)).await?;
     let mut streams = Vec::new();
     for _ in 0..1024 {
         streams.push(open(&channel, v1::WatchRequest::default()).await?);
@@ -276,16 +272,12 @@ async fn changes_of_one_revision_come_together() -> anyhow::Result<()> {
     let sources = scale(100, 20);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
-    let Opened::Granted(holder) =
-        LeaseHolder::open(&client, "owner", &Instance::random(), Duration::from_secs(600)).await?
-    else {
-        bail!("nobody else is called so")
-    };
+    let holder = holder(&client, "owner", LONG_TTL).await?;
     for nth in 0..sources {
         let source = client.change_sources().find_id(&format!("source-{nth}")).await?;
         holder.claim(source).await?;
     }
-    let channel = channel(&cluster, cluster.follower().await?).await?;
+    let channel = connect(&cluster.endpoint(cluster.follower().await?)).await?;
     let mut stream = open(&channel, v1::WatchRequest::default()).await?;
     holder.close().await?;
     let response = next_changes(&mut stream).await?;
@@ -315,7 +307,7 @@ async fn filters_and_progress() -> anyhow::Result<()> {
         name_prefix: "a".to_owned(),
     });
     let sources = v1::watch_filter::What::Changesources(v1::ChangeSourceFilter::default());
-    let channel = channel(&cluster, cluster.follower().await?).await?;
+    let channel = connect(&cluster.endpoint(cluster.follower().await?)).await?;
     let mut by_name = open(&channel, only(by_name)).await?;
     let mut sources = open(&channel, only(sources)).await?;
     state.set(object, "b", "1").await?;
@@ -367,10 +359,6 @@ async fn filters_and_progress() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-pub(crate) async fn channel(cluster: &Cluster, index: usize) -> anyhow::Result<Channel> {
-    Ok(Channel::from_shared(format!("http://{}", cluster.endpoint(index)))?.connect().await?)
-}
-
 fn from(object_id: i64, from_revision: u64) -> v1::WatchRequest {
     let filter = v1::StateFilter { object_id, ..v1::StateFilter::default() };
     let what = Some(v1::watch_filter::What::State(filter));
@@ -420,13 +408,4 @@ async fn drain(stream: &mut Streaming<v1::WatchResponse>) -> anyhow::Result<(Vec
 fn reason(status: &Status) -> anyhow::Result<(String, BTreeMap<String, String>)> {
     let info = status.get_details_error_info().with_context(|| format!("{status:?}"))?;
     Ok((info.reason, info.metadata.into_iter().collect()))
-}
-
-/// What a node's process has in memory, in bytes.
-fn resident_bytes(cluster: &Cluster, index: usize) -> anyhow::Result<u64> {
-    let pid = cluster.pid(index).context("it runs")?;
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).context("no VmRSS")?;
-    let kib: u64 = line.split_whitespace().nth(1).context("no number")?.parse()?;
-    Ok(kib << 10)
 }

@@ -5,11 +5,12 @@
 //! says as `lost` and gives up. Then it says `effect TOKEN`, and in the end `created true|false VALUE` or `failed
 //! REASON`. It ends when its standard input is closed.
 
-use std::io::{BufRead as _, Write as _};
+use std::io::BufRead as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use holdfast_client::{Client, ClientConfig, ExclusiveError, ExclusiveOptions};
+use holdfast_cluster_tests::report_to_parent as say;
 use tokio::sync::mpsc;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -61,12 +62,4 @@ async fn main() -> anyhow::Result<()> {
         }
     }
     std::future::pending().await
-}
-
-fn say(what: &str) {
-    let mut out = std::io::stdout().lock();
-    if writeln!(out, "{what}").and_then(|()| out.flush()).is_err() {
-        // Nobody listens any more.
-        std::process::exit(0);
-    }
 }

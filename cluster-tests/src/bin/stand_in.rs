@@ -2,15 +2,14 @@
 //! what happens to it, one JSON object a line. It goes on until its standard input is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use holdfast_client::{
-    BootTime, Claimed, Client, ClientConfig, Error, Fence, Instance, LeaseHolder, Opened,
+use holdfast_client::{BootTime, Claimed, Client, Error, Fence, Instance, LeaseHolder, Opened};
+use holdfast_cluster_tests::{
+    Event, StandInOptions, boot_us, end_with_parent, patient, report_to_parent,
 };
-use holdfast_cluster_tests::{Event, HANG};
 use tokio::sync::watch;
 
 /// How often the end of the lease is looked at, to see renewals.
@@ -20,23 +19,16 @@ const WRITE_EVERY: Duration = Duration::from_millis(20);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
-    // When the test that started us is gone, so are we.
-    std::thread::spawn(|| {
-        let mut nothing = Vec::new();
-        let _ended = std::io::stdin().read_to_end(&mut nothing);
-        std::process::exit(0);
-    });
+    end_with_parent();
     if let Err(error) = run().await {
         say(&Event::Failed { message: format!("{error:#}") });
     }
 }
 
 async fn run() -> anyhow::Result<()> {
-    let args = Args::parse()?;
-    let mut config = ClientConfig::new(args.endpoints.clone());
-    config.namespace.clone_from(&args.namespace);
-    config.call_timeout = HANG;
-    let client = Client::connect(config);
+    let args: StandInOptions =
+        serde_json::from_str(&std::env::args().nth(1).context("options as JSON")?)?;
+    let client = Client::connect(patient(args.endpoints.clone()));
     let instance = Instance::random();
     let holder = loop {
         let (name, ttl, grace) = (&args.name, args.ttl, args.grace);
@@ -63,7 +55,7 @@ async fn run() -> anyhow::Result<()> {
         loss = holder.lost() => loss,
         done = work => { done?; holder.lost().await }
     };
-    say(&Event::Lost { loss: format!("{loss:?}"), at_us: now_us() });
+    say(&Event::Lost { loss: format!("{loss:?}"), at_us: boot_us() });
     renewals.abort();
     let fence: Option<Fence> = *fence.borrow();
     if let (Some(object), Some(fence)) = (args.write_object, fence) {
@@ -75,15 +67,15 @@ async fn run() -> anyhow::Result<()> {
 
 /// The first call after the loss says so; then one with the old fence that goes around the holder.
 async fn write_after_loss(
-    args: &Args,
+    args: &StandInOptions,
     client: &Client,
     holder: &LeaseHolder,
     object: i64,
     fence: Fence,
 ) {
-    let began_us = now_us();
+    let began_us = boot_us();
     let result = text_of(holder.set_fenced(object, "work", "after the loss", fence).await);
-    say(&Event::Wrote { began_us, at_us: now_us(), result });
+    say(&Event::Wrote { began_us, at_us: boot_us(), result });
     // Until somebody else owns the change source there is nobody to protect.
     loop {
         let source = client.change_sources().get(fence.change_source).await;
@@ -127,7 +119,7 @@ async fn watch_attachment(holder: &LeaseHolder, grace: Duration) {
 }
 
 async fn claim_all(
-    args: &Args,
+    args: &StandInOptions,
     holder: &LeaseHolder,
     granted: &watch::Sender<Option<Fence>>,
 ) -> anyhow::Result<()> {
@@ -136,11 +128,11 @@ async fn claim_all(
     let mut tries = tokio::time::interval(args.claim_every);
     while !wanted.is_empty() {
         tries.tick().await;
-        let sent_us = now_us();
+        let sent_us = boot_us();
         let claims =
             wanted.iter().map(|&source| async move { (source, holder.claim(source).await) });
         let answers = futures::future::join_all(claims).await;
-        let at_us = now_us();
+        let at_us = boot_us();
         for (source, claimed) in answers {
             match claimed {
                 Ok(Claimed::Granted { token }) => {
@@ -153,7 +145,7 @@ async fn claim_all(
             }
         }
     }
-    say(&Event::AllGranted { at_us: now_us() });
+    say(&Event::AllGranted { at_us: boot_us() });
     let first = args.sources.first().and_then(|source| tokens.get_key_value(source));
     granted
         .send_replace(first.map(|(source, token)| Fence { change_source: *source, token: *token }));
@@ -161,17 +153,17 @@ async fn claim_all(
 }
 
 async fn write(
-    args: &Args,
+    args: &StandInOptions,
     holder: &LeaseHolder,
     mut fence: watch::Receiver<Option<Fence>>,
 ) -> anyhow::Result<()> {
     let Some(object) = args.write_object else { return Ok(()) };
     let Some(fence) = *fence.wait_for(Option::is_some).await? else { return Ok(()) };
     for number in 0_u64.. {
-        let began_us = now_us();
+        let began_us = boot_us();
         let written = holder.set_fenced(object, "work", number.to_string(), fence).await;
         let is_over = matches!(written, Err(Error::LeaseLost { .. }));
-        say(&Event::Wrote { began_us, at_us: now_us(), result: text_of(written) });
+        say(&Event::Wrote { began_us, at_us: boot_us(), result: text_of(written) });
         if is_over {
             break;
         }
@@ -187,63 +179,10 @@ fn text_of<T>(result: Result<T, Error>) -> String {
     }
 }
 
-fn now_us() -> u64 {
-    micros(BootTime::now().since_boot())
-}
-
 fn micros(since_boot: Duration) -> u64 {
     u64::try_from(since_boot.as_micros()).expect("no machine runs that long")
 }
 
 fn say(event: &Event) {
-    let mut out = std::io::stdout().lock();
-    let written = writeln!(out, "{}", event.format()).and_then(|()| out.flush());
-    if written.is_err() {
-        // Nobody listens any more.
-        std::process::exit(0);
-    }
-}
-
-struct Args {
-    name: String,
-    endpoints: Vec<String>,
-    namespace: String,
-    ttl: Duration,
-    grace: Duration,
-    claim_every: Duration,
-    sources: Vec<i64>,
-    write_object: Option<i64>,
-}
-
-impl Args {
-    fn parse() -> anyhow::Result<Args> {
-        let mut given = BTreeMap::new();
-        let mut words = std::env::args().skip(1);
-        while let Some(name) = words.next() {
-            let value = words.next().with_context(|| format!("{name} needs a value"))?;
-            given.insert(name, value);
-        }
-        let mut take =
-            |name: &str| given.remove(name).with_context(|| format!("{name} is missing"));
-        let list = |text: String| -> Vec<String> {
-            text.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect()
-        };
-        let args = Args {
-            name: take("--name")?,
-            endpoints: list(take("--endpoints")?),
-            namespace: take("--namespace")?,
-            ttl: Duration::from_millis(take("--ttl-ms")?.parse()?),
-            grace: Duration::from_millis(take("--grace-ms")?.parse()?),
-            claim_every: Duration::from_millis(take("--claim-every-ms")?.parse()?),
-            sources: list(take("--sources")?)
-                .iter()
-                .map(|source| source.parse())
-                .collect::<Result<_, _>>()?,
-            write_object: take("--write-object").ok().map(|object| object.parse()).transpose()?,
-        };
-        match given.into_keys().next() {
-            Some(unknown) => bail!("{unknown} is not known"),
-            None => Ok(args),
-        }
-    }
+    report_to_parent(&serde_json::to_string(event).expect("an event has no map"));
 }

@@ -4,16 +4,25 @@ use std::collections::BTreeSet;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use anyhow::ensure;
+use futures::future::try_join_all;
+use holdfast_client::Client;
 use holdfast_network::{Network, Rules};
 use rustix::process::Signal;
 
 use super::Cluster;
-use crate::wait::wait_for;
+use crate::{HANG, Proxy, wait_for};
 
 impl Cluster {
     /// SIGKILL; returns when the process is gone. Nothing if it does not run.
     pub fn kill(&self, index: usize) {
         self.node(index).lock().kill();
+    }
+
+    /// Kills node `index` and starts it again; waits for nothing.
+    pub fn restart(&self, index: usize) -> anyhow::Result<()> {
+        self.kill(index);
+        self.start_node(index)
     }
 
     /// SIGKILL for all nodes at once; returns when all are gone.
@@ -46,6 +55,14 @@ impl Cluster {
             node.lock().try_end().transpose()
         })
         .await?
+    }
+
+    /// Stops node `index` with SIGTERM. It must exit with 0; its stored state then has its whole log.
+    pub async fn stop(&self, index: usize) -> anyhow::Result<()> {
+        self.term(index)?;
+        let status = self.wait_end(index, HANG).await?;
+        ensure!(status.success(), "n{} ended with {status}", index + 1);
+        Ok(())
     }
 
     /// SIGSTOP: the process stands still, and its connections stay open.
@@ -89,6 +106,23 @@ impl Cluster {
     pub fn mute(&self, group: &[usize]) {
         let (group, rest) = (0..self.size()).partition(|index| group.contains(index));
         self.network().change(|rules| rules.cut(&ids(group), &ids(rest)));
+    }
+
+    /// Delays everything that node `index` sends or receives by this time.
+    pub fn slow(&self, index: usize, by: Duration) -> anyhow::Result<()> {
+        let slowed = self.network().change(|rules| rules.slow(index as u64 + 1, by));
+        ensure!(slowed.is_ok(), "{slowed:?}");
+        Ok(())
+    }
+
+    /// Starts a proxy in front of the client port of each node.
+    pub async fn proxies(&self) -> anyhow::Result<Vec<Proxy>> {
+        try_join_all(self.endpoints().iter().map(|endpoint| Proxy::start(endpoint))).await
+    }
+
+    /// A new client that reaches the nodes through these proxies.
+    pub fn client_behind(&self, proxies: &[Proxy]) -> Client {
+        self.client_with(|config| config.endpoints = proxies.iter().map(Proxy::address).collect())
     }
 
     /// Lets everything pass again, at once.

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::{MutexGuard, PoisonError};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use holdfast_client::{Client, ClientConfig, Credential};
 
 use super::Cluster;
-use crate::{Ended, HANG, serve_until_end};
+use crate::HANG;
 
 pub(super) fn access(credential: Option<Credential>) -> (Option<Credential>, Client) {
     let config =
@@ -26,29 +26,6 @@ impl Cluster {
     pub fn use_credential(&self, path: &Path) -> anyhow::Result<()> {
         *self.access() = access(Some(Credential::read(path)?));
         Ok(())
-    }
-
-    /// Runs a command against this cluster, with its credential. Blocks.
-    pub fn command(&self, args: &[&str]) -> anyhow::Result<Ended> {
-        let credential =
-            self.credential().map(|it| it.path().display().to_string()).unwrap_or_default();
-        let endpoints = self.endpoints().join(",");
-        serve_until_end(
-            args,
-            &[
-                ("HOLDFAST_ENDPOINTS", &endpoints),
-                ("HOLDFAST_CREDENTIAL", &credential),
-                crate::PATIENCE,
-            ],
-            HANG,
-        )
-    }
-
-    /// As [`Cluster::command`], for one that must succeed.
-    pub fn succeed(&self, args: &[&str]) -> anyhow::Result<Ended> {
-        let ended = self.command(args)?;
-        ensure!(ended.code == Some(0), "{args:?}: {ended:?}");
-        Ok(ended)
     }
 
     /// A new join line. Blocks.
@@ -74,7 +51,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) async fn start_secured(&self) -> anyhow::Result<()> {
+    pub(super) async fn secure_first_node(&self) -> anyhow::Result<()> {
         self.start_node_with(0, &["--secure".to_owned()])?;
         let path = self.data_dir(0).join("admin.credential");
         self.wait("there is an admin", async || self.use_credential(&path).ok()).await

@@ -13,7 +13,8 @@ use rustix::process::Signal;
 use super::address;
 use super::leftovers::{self, Dir};
 use super::namespace::Namespace;
-use crate::node::{Ended, NodeProcess, serve_until_end};
+use crate::command::{Ended, run_holdfast};
+use crate::node::NodeProcess;
 use crate::scale::HANG;
 use crate::wait::wait_for;
 
@@ -179,7 +180,7 @@ impl Machine {
     pub fn holdfast(&self, args: &[&str]) -> anyhow::Result<Ended> {
         let endpoint = self.endpoint();
         let env = [("HOLDFAST_ENDPOINTS", endpoint.as_str()), crate::PATIENCE];
-        self.namespace.run(|| serve_until_end(args, &env, HANG))
+        self.namespace.run(|| run_holdfast(args, &env, HANG))
     }
 
     /// Starts any command on its network.

@@ -21,7 +21,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{HANG, is_full, loopfs, report, skip};
+use holdfast_cluster_tests::{HANG, is_full, loopfs, report};
 use tokio::task::JoinSet;
 
 use ledger::Ledger;
@@ -62,10 +62,7 @@ struct Totals {
 
 #[test]
 fn after_any_acts_the_cluster_serves_or_names_a_way_out() -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if let Some(why) = loopfs::unavailable(base) {
-        return skip(&why);
-    }
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
     let (seeds, rounds) = seeds()?;
     let runtime = tokio::runtime::Runtime::new()?;
     let (left, totals) = (Mutex::new(seeds.clone()), Mutex::new(Totals::default()));

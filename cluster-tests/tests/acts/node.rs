@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail, ensure};
-use holdfast_cluster_tests::{HANG, NodeProcess, slow_elections};
+use anyhow::{bail, ensure};
+use holdfast_cluster_tests::{HANG, NodeProcess, copy_dir, slow_elections};
 use rustix::process::Signal;
 
 /// A small reserve and quota, so that small disks do, and a short log, so that nodes need snapshots.
@@ -94,8 +94,5 @@ impl Node {
 pub(super) fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     // A node that was stopped at once may not have created its directory.
     std::fs::create_dir_all(from)?;
-    let mut cp = std::process::Command::new("cp");
-    let copied = cp.args(["-aT", "--sparse=always"]).args([from, to]).output().context("run cp")?;
-    ensure!(copied.status.success(), "cp: {}", String::from_utf8_lossy(&copied.stderr));
-    Ok(())
+    copy_dir(from, to)
 }

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use holdfast_client::{Client, ClientConfig};
 use holdfast_cluster_tests::loopfs::LoopFs;
 use holdfast_cluster_tests::ports::{self, Port};
-use holdfast_cluster_tests::{Ended, HANG, serve_until_end};
+use holdfast_cluster_tests::{Ended, HANG, run_holdfast};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::Signal;
 use tokio::time::sleep;
@@ -86,7 +86,7 @@ impl Site {
 
     /// Runs a command against the present nodes.
     pub(super) fn run(&self, args: &[&str]) -> anyhow::Result<Ended> {
-        serve_until_end(args, &[("HOLDFAST_ENDPOINTS", &self.endpoints().join(","))], HANG)
+        run_holdfast(args, &[("HOLDFAST_ENDPOINTS", &self.endpoints().join(","))], HANG)
     }
 
     pub(super) async fn act(&mut self, act: &Act) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! `/v1` when things go wrong: a lost quorum, a new leader, a restart, a restore, and an older node. // H1 G5
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released, skip};
+use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released};
 use serde_json::Value;
 
 use super::{Answer, Caller};
@@ -79,13 +79,11 @@ async fn revisions_from_before_a_restart_or_a_restore_are_gone() -> anyhow::Resu
     };
     expect(&caller, 201, &put, &[], "1")?;
     let kept = caller.revision()?;
-    let file = cluster.dir().join("backup").display().to_string();
-    cluster.succeed(&["backup", &file])?;
+    cluster.ok("backup @/backup")?;
     expect(&caller, 200, &put, &key, "2")?;
     let lost = caller.revision()?;
 
-    cluster.term(0)?;
-    cluster.wait_end(0, HANG).await?;
+    cluster.stop(0).await?;
     cluster.start_node(0)?;
     cluster.settled().await?;
     ensure!(wait("/v1/locks?limit=1", &kept, 410)?.refusal(410)? == "compacted");
@@ -96,7 +94,7 @@ async fn revisions_from_before_a_restart_or_a_restore_are_gone() -> anyhow::Resu
 
     cluster.kill_all();
     std::fs::remove_dir_all(cluster.data_dir(0))?;
-    cluster.succeed(&["restore", &file, "--data-dir", &cluster.data_dir(0).to_string_lossy()])?;
+    cluster.ok("restore @/backup --data-dir @/n1")?;
     cluster.start_node(0)?;
     cluster.settled().await?;
     for old in [&kept, &lost] {
@@ -125,10 +123,7 @@ async fn a_node_that_waits_to_join_refuses_every_method_in_json() -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn beside_a_node_of_1cde42b_it_reads_and_writes_after_the_upgrade() -> anyhow::Result<()> {
-    let program = match released("1cde42b") {
-        Ok(program) => Some(program),
-        Err(why) => return skip(&why),
-    };
+    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
     let cluster = Cluster::start(2, Options { program, ..Options::electing() }).await?;
     cluster.succeed(&["state", "set", "job", "k", "1"])?;
     let upgrade = async |index| {

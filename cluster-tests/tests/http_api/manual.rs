@@ -8,7 +8,7 @@ use std::process::Child;
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, NodeProcess, skip};
 
-use super::{Caller, doc, routes, run, secured, shell};
+use super::{Caller, doc, routes, run, shell};
 
 const PRINTS: &str = "#=> ";
 const HAPROXY: &str = "/usr/sbin/haproxy";
@@ -42,7 +42,7 @@ async fn it_holds_on_a_plain_cluster() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_holds_on_a_secured_cluster() -> anyhow::Result<()> {
-    follow(secured(1).await?).await
+    follow(Cluster::start_secured(1).await?).await
 }
 
 async fn follow(cluster: Cluster) -> anyhow::Result<()> {

@@ -15,13 +15,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, HANG, Options, PATIENCE, holdfast};
+use holdfast_cluster_tests::{Cluster, HANG, PATIENCE, holdfast};
 use holdfast_proto::tls;
 use serde_json::Value;
-
-async fn secured(size: usize) -> anyhow::Result<Cluster> {
-    Cluster::start(size, Options { secured: true, ..Options::default() }).await
-}
 
 fn doc(name: &str) -> anyhow::Result<String> {
     Ok(std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name))?)

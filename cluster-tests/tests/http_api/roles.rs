@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use holdfast_client::Credential;
 use holdfast_cluster_tests::Cluster;
 
-use super::{Caller, routes, run, secured};
+use super::{Caller, routes, run};
 
 /// What a caller may do in the namespace `jobs`; each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
@@ -42,7 +42,7 @@ async fn each_role_uses_only_its_routes() -> anyhow::Result<()> {
         Some((method.to_owned(), path.to_owned()))
     };
     assert_eq!(routes()?, REQUESTS.iter().filter_map(|(_, line)| route(line)).collect());
-    let cluster = secured(1).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let admin = Caller::of(&cluster, 0);
     admin.ask("PUT /v1/state?object=o&key=k&namespace=jobs", &[], "\"hidden\"")?;
     let held =

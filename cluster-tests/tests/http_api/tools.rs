@@ -1,9 +1,9 @@
 //! curl, Python and Prometheus verify a node, and work with the files that `holdfast clients` writes. // A2 A4
 
 use anyhow::ensure;
-use holdfast_cluster_tests::{Cluster, HANG, Options, Prometheus, holdfast, released, skip};
+use holdfast_cluster_tests::{Cluster, Options, Prometheus, holdfast, released};
 
-use super::{run, secured};
+use super::run;
 
 /// Prints the status of a request; `000` if there is no answer.
 const STATUS: &str = "status() { curl -s -o /dev/null -w '%{http_code} ' \"$@\" || true; }";
@@ -19,10 +19,7 @@ for name in sys.argv[2:]:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgraded_node_is_verified_by_its_present_hosts() -> anyhow::Result<()> {
-    let program = match released("1cde42b") {
-        Ok(program) => Some(program),
-        Err(why) => return skip(&why),
-    };
+    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
     let cluster =
         Cluster::start(1, Options { program, secured: true, ..Options::electing() }).await?;
     run(&cluster, "holdfast clients add ci --format curl")?;
@@ -33,8 +30,7 @@ async fn an_upgraded_node_is_verified_by_its_present_hosts() -> anyhow::Result<(
         ("127.0.0.2", "one.test", "200 200 200 000 200 000 "),
         ("127.0.0.3", "Two.test.:443", "200 200 000 200 000 200 "),
     ] {
-        cluster.term(0)?;
-        cluster.wait_end(0, HANG).await?;
+        cluster.stop(0).await?;
         let address = endpoint.replace("127.0.0.1", advertised);
         cluster.start_node_with(
             0,
@@ -54,11 +50,8 @@ async fn an_upgraded_node_is_verified_by_its_present_hosts() -> anyhow::Result<(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn written_configurations_work_and_are_private() -> anyhow::Result<()> {
-    let program = match Prometheus::program("prometheus") {
-        Ok(program) => program,
-        Err(why) => return skip(&why),
-    };
-    let cluster = secured(1).await?;
+    let Some(program) = Prometheus::program("prometheus")? else { return Ok(()) };
+    let cluster = Cluster::start_secured(1).await?;
     let script = format!(
         r#"{STATUS}
         umask 0; url={endpoint}/v1/locks; mkdir 'a "b\c'; cd 'a "b\c'

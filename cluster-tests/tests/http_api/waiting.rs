@@ -9,7 +9,7 @@ use holdfast_cluster_tests::{Cluster, HANG, Options, scale};
 use holdfast_proto::secrets::CredentialFile;
 
 use super::faults::{expect, json};
-use super::{Answer, Caller, secured};
+use super::{Answer, Caller};
 use crate::metrics::Exposition;
 
 /// A request that is waiting at the node.
@@ -132,7 +132,7 @@ fn one_connection(caller: &Caller) -> anyhow::Result<()> {
 // A5
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_and_waits_belong_to_their_credential() -> anyhow::Result<()> {
-    let cluster = secured(1).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let file = cluster.dir().join("ci.credential");
     cluster.succeed(&["clients", "add", "ci", "--file", &file.to_string_lossy()])?;
     let (admin, token) = (Caller::of(&cluster, 0), CredentialFile::read(&file)?.token.into());

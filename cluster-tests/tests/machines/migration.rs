@@ -40,20 +40,18 @@ async fn a_migration_of_1cde42b_survives_a_kill_at_each_step() -> anyhow::Result
 /// A frozen directory would hold keys and certificates that expire, so the release makes this one anew.
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<()> {
-    let program = match released("1cde42b") {
-        Ok(program) if has_strace() => Some(program),
-        Ok(_) => return skip("strace is missing, or not allowed"),
-        Err(why) => return skip(&why),
-    };
+    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
+    if !has_strace() {
+        return skip("strace is missing, or not allowed");
+    }
     let cluster =
         Cluster::start(1, Options { program, secured: true, ..Options::default() }).await?;
-    let [kept, removed] = ["kept", "removed"].map(|name| cluster.dir().join(name));
-    for (name, file) in [("kept", &kept), ("removed", &removed)] {
-        cluster.succeed(&["clients", "add", name, "--file", &file.to_string_lossy()])?;
+    for name in ["kept", "removed"] {
+        cluster.ok(&format!("clients add {name} --file @/{name}"))?;
     }
-    cluster.succeed(&["clients", "remove", "removed"])?;
-    cluster.succeed(&["state", "set", "demo", "key", "1"])?;
-    let listed = cluster.succeed(&["clients", "list", "-o", "json"])?.stdout;
+    cluster.ok("clients remove removed")?;
+    cluster.ok("state set demo key 1")?;
+    let listed = cluster.json("clients list")?;
     cluster.kill(0);
     let (data, archive) = (cluster.data_dir(0), cluster.dir().join("old.tar"));
     let [data_text, archive] = [&data, &archive].map(|path| path.to_string_lossy());
@@ -66,19 +64,10 @@ async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<
         let had_started = kill_after(steps, &data)?;
         cluster.start_node_with(0, &["--moved".to_owned()])?;
         cluster.leader().await?;
-        let get = |file: &Path| {
-            cluster.command(&[
-                "state",
-                "get",
-                "demo",
-                "key",
-                "--credential",
-                &file.to_string_lossy(),
-            ])
-        };
-        ensure!(get(&kept)?.stdout.trim() == "1", "killed after {steps} steps");
-        ensure!(get(&removed)?.code == Some(5), "killed after {steps} steps");
-        ensure!(cluster.succeed(&["clients", "list", "-o", "json"])?.stdout == listed);
+        let get = |file| cluster.run(&format!("state get demo key --credential @/{file}"));
+        ensure!(get("kept")?.stdout.trim() == "1", "killed after {steps} steps");
+        ensure!(get("removed")?.code == Some(5), "killed after {steps} steps");
+        ensure!(cluster.json("clients list")? == listed);
         cluster.kill(0);
         if had_started {
             report(
@@ -93,11 +82,8 @@ async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_room_the_directory_stays_with_its_release() -> anyhow::Result<()> {
-    let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let old = match loopfs::unavailable(base).map_or_else(|| released("1cde42b"), Err) {
-        Ok(old) => old,
-        Err(why) => return skip(&why),
-    };
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
+    let Some(old) = released("1cde42b")? else { return Ok(()) };
     let disk = LoopFs::create(base, 200 << 20)?;
     let (dir, archive) = (disk.path(), archive("1cde42b"));
     let (root, filler) = (dir.to_string_lossy(), dir.join("filler"));

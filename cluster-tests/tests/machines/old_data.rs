@@ -14,9 +14,10 @@ use anyhow::{Context as _, ensure};
 use futures::TryStreamExt as _;
 use holdfast_client::persistence::{ClusterStore, Filter, Object, Store as _};
 use holdfast_client::{Client, ClientConfig, Row};
-use holdfast_cluster_tests::{HANG, NodeProcess, holdfast, ports, released, wait_for};
+use holdfast_cluster_tests::{
+    Ended, HANG, NodeProcess, connect, holdfast, patient, ports, released, serve_args, wait_for,
+};
 use holdfast_proto::v1;
-use tonic::transport::Channel;
 
 use crate::raw::Raw;
 
@@ -51,13 +52,8 @@ async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
 async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> {
     let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
     let mut restore = Command::new(holdfast()?);
-    restore
-        .arg("restore")
-        .arg(data.join("format-1.backup"))
-        .arg("--data-dir")
-        .arg(dir.path().join("data"));
-    let ended = restore.output()?;
-    ensure!(ended.status.success(), "{ended:?}");
+    restore.arg("restore").arg(data.join("format-1.backup")).args(["--data-dir", "data"]);
+    Ended::of(restore.current_dir(&dir), HANG)?.ok()?;
     let node = Node::start(&holdfast()?, dir.path(), "--moved").await?;
     ensure!(node.contents().await? == std::fs::read_to_string(data.join("ea948bb.txt"))?);
     Ok(())
@@ -88,7 +84,7 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
 /// The released program, if its archive is to be recorded. An archive that exists is never replaced.
 pub(super) fn to_record(commit: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();
-    is_wanted.then(|| released(commit).map_err(anyhow::Error::msg)).transpose()
+    if is_wanted { released(commit) } else { Ok(None) }
 }
 
 /// Fills a directory with the released program, and writes down what is in it.
@@ -118,12 +114,8 @@ pub(super) struct Node {
 impl Node {
     pub(super) async fn start(program: &Path, dir: &Path, how: &str) -> anyhow::Result<Node> {
         let ports = ports::reserve(2)?;
-        let (endpoint, peer) = (ports[0].address(), ports[1].address());
-        let data: PathBuf = dir.join("data");
-        let mut args = vec!["serve", how, "--data-dir", data.to_str().context("a path of ours")?];
-        args.extend(["--client-addr", &endpoint, "--advertise-client", NOWHERE]);
-        args.extend(["--peer-addr", &peer, "--advertise-peer", NOWHERE]);
-        let args = args.into_iter().map(str::to_owned).collect();
+        let flags = [how, "--advertise-client", NOWHERE, "--advertise-peer", NOWHERE];
+        let (endpoint, args) = (ports[0].address(), serve_args(&dir.join("data"), &ports, &flags));
         let mut process = NodeProcess::new(args, Vec::new(), &dir.join("log"))?;
         process.set_program(program.to_owned());
         process.start()?;
@@ -143,12 +135,11 @@ impl Node {
     }
 
     fn config(&self) -> ClientConfig {
-        ClientConfig { call_timeout: HANG, ..ClientConfig::new([&self.endpoint]) }
+        patient(vec![self.endpoint.clone()])
     }
 
     pub(super) async fn raw(&self) -> anyhow::Result<Raw> {
-        let channel = Channel::from_shared(format!("http://{}", self.endpoint))?.connect().await?;
-        Raw::on(channel).await
+        Raw::on(connect(&self.endpoint).await?).await
     }
 
     /// Something of everything that a cluster keeps.

@@ -3,10 +3,8 @@
 //! At ea948bb an older copy that was started with `--moved`, as the documentation advised for a
 //! restored disk, elected a node that had been away, and 200 of 200 acknowledged writes were lost.
 
-use std::process::Command;
-
-use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{machines, scale};
+use anyhow::ensure;
+use holdfast_cluster_tests::{copy_dir, machines, scale};
 
 use super::{REFUSED_FOR, all_there, client_of, peer_addr, start, write};
 
@@ -18,9 +16,7 @@ fn an_older_copy_elects_nobody() -> anyhow::Result<()> {
         write(&client_of(site, &[1, 2, 3]), "old", 10).await?;
         second.stop().await?;
         let (data, copy) = (second.data_dir(), second.data_dir().with_extension("copy"));
-        let copied =
-            Command::new("cp").arg("-a").args([&data, &copy]).status().context("run cp")?;
-        ensure!(copied.success(), "cp -a {}", data.display());
+        copy_dir(&data, &copy)?;
         second.serve(&["--peer-addr", &second.peer_endpoint()])?;
 
         third.kill();

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::{Client, ClientConfig, Credential, Error, HeldLock};
+use holdfast_client::{Client, Credential, Error, HeldLock};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
-use holdfast_cluster_tests::{HANG, holdfast, http, released, report, scale, skip, wait_for};
+use holdfast_cluster_tests::{HANG, holdfast, http, patient, released, report, scale, wait_for};
 use tokio::task::JoinHandle;
 
 use super::load::Load;
@@ -23,10 +23,7 @@ const LOOPBACK: &str = "127.0.0.1:7481";
 // N7
 #[test]
 fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    let old = match released("ea948bb") {
-        Ok(old) => old,
-        Err(why) => return skip(&why),
-    };
+    let Some(old) = released("ea948bb")? else { return Ok(()) };
     machines::test(3, async |site| {
         let new = holdfast()?;
         site.machines().iter().for_each(|machine| machine.install(&old));
@@ -83,18 +80,15 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
 // N7 L4
 #[test]
 fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    let old = match released("1cde42b") {
-        Ok(old) => old,
-        Err(why) => return skip(&why),
-    };
+    let Some(old) = released("1cde42b")? else { return Ok(()) };
     machines::test(3, async |site| {
         site.machines().iter().for_each(|machine| machine.install(&old));
         start(site, peer_addr).await?;
         let keys = write(&client_of(site, &[1, 2, 3]), "old", 20).await?;
-        let (load, mut line) = (Load::start(site).await?, Line::start(site).await?);
+        let (load, mut queue) = (Load::start(site).await?, Queue::start(site).await?);
         for number in 1..=3 {
             weights_are_refused(site).await.with_context(|| format!("before machine {number}"))?;
-            line.move_up().await?;
+            queue.move_up().await?;
             replace(site, number, &holdfast()?)
                 .await
                 .with_context(|| format!("machine {number}"))?;
@@ -112,7 +106,7 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
             };
             wait_for("status says that the next node may stop", HANG, has_spare).await?;
         }
-        line.end_with_weights().await?;
+        queue.end_with_weights().await?;
         let (written, _) = load.end().await?;
         report(
             &format!("upgrade from 1cde42b under {} writers", Load::writers()),
@@ -124,10 +118,7 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
 
 #[test]
 fn a_false_quorum_of_the_released_program_is_mended() -> anyhow::Result<()> {
-    let old = match released("ea948bb") {
-        Ok(old) => old,
-        Err(why) => return skip(&why),
-    };
+    let Some(old) = released("ea948bb")? else { return Ok(()) };
     let all = [[1, 2, 3], [2, 1, 3], [2, 3, 1], [1, 3, 2], [3, 1, 2], [3, 2, 1]];
     let told = AtomicBool::new(true);
     for order in &all[..scale(6, 3)] {
@@ -144,10 +135,7 @@ fn a_false_quorum_of_the_released_program_is_mended() -> anyhow::Result<()> {
 
 #[test]
 fn the_empty_nodes_of_a_false_quorum_elect_nobody() -> anyhow::Result<()> {
-    let old = match released("ea948bb") {
-        Ok(old) => old,
-        Err(why) => return skip(&why),
-    };
+    let Some(old) = released("ea948bb")? else { return Ok(()) };
     machines::test(3, async |site| {
         let keys = false_quorum(site, &old).await?;
         site.machines().iter().for_each(Machine::kill);
@@ -166,20 +154,20 @@ fn the_empty_nodes_of_a_false_quorum_elect_nobody() -> anyhow::Result<()> {
 }
 
 /// A lock that is held and waited for throughout an upgrade.
-struct Line {
+struct Queue {
     client: Client,
     held: HeldLock,
     waiters: VecDeque<JoinHandle<Result<HeldLock, Error>>>,
 }
 
-impl Line {
-    async fn start(site: &Site) -> anyhow::Result<Line> {
+impl Queue {
+    async fn start(site: &Site) -> anyhow::Result<Queue> {
         let client = site.client();
         let (held, mut waiters) = (lasting_lock(&client, "job").hold().await?, VecDeque::new());
         for _ in 0..4 {
             waiters.push_back(enqueue(&client, lasting_lock(&client, "job")).await?);
         }
-        Ok(Line { client, held, waiters })
+        Ok(Queue { client, held, waiters })
     }
 
     /// Passes the lock to the first waiter. Older nodes tell all waiters of that grant.
@@ -236,7 +224,7 @@ async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
     ensure!(ended.code == Some(0), "{ended:?}");
     ensure!(all_there(&client_of(site, &[2]), keys).await.is_err(), "plain text is served");
     let credential = Some(Credential::read(&file)?);
-    let config = ClientConfig { call_timeout: HANG, ..ClientConfig::new([&endpoint]) };
+    let config = patient(vec![endpoint.clone()]);
     all_there(&Client::connect_with(config, credential), keys).await
 }
 

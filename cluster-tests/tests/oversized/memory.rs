@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use holdfast_cluster_tests::Memory;
 
 /// The largest resident size of a process since some moment; see proc_pid_clear_refs(5).
 pub(super) struct Peak {
@@ -13,21 +14,13 @@ pub(super) struct Peak {
 
 impl Peak {
     pub(super) fn from_now(pid: u32) -> anyhow::Result<Peak> {
-        fs::write(format!("/proc/{pid}/clear_refs"), "5").context("reset the peak")?;
-        Ok(Peak { pid, before: peak_bytes(pid)? })
+        Ok(Peak { pid, before: usize::try_from(Memory::reset_peak(pid)?.most_kib << 10)? })
     }
 
     pub(super) fn bytes_and_growth(&self) -> anyhow::Result<(usize, usize)> {
-        let peak = peak_bytes(self.pid)?;
+        let peak = usize::try_from(Memory::of(self.pid)?.most_kib << 10)?;
         Ok((peak, peak.saturating_sub(self.before)))
     }
-}
-
-fn peak_bytes(pid: u32) -> anyhow::Result<usize> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line =
-        status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("it has ended")?;
-    Ok(line.trim_end_matches("kB").trim().parse::<usize>()? << 10)
 }
 
 /// A group below the test's own, in either version of cgroups(7). Dropping it moves its process back.

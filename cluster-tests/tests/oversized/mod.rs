@@ -141,7 +141,7 @@ async fn a_response_too_large_for_a_pipeline_is_refused_before_it_is_built() -> 
 /// A call that a monitor may not make must be forbidden, although its request is also malformed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options { secured: true, ..Options::default() }).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let file = cluster.dir().join("monitor.credential");
     let path = file.to_str().context("a path of ours")?;
     cluster.succeed(&["clients", "add", "monitor", "--role", "monitor", "--file", path])?;

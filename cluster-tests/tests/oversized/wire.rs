@@ -24,7 +24,7 @@ pub(super) struct Wire {
 
 impl Wire {
     pub(super) async fn plain(endpoint: &str) -> anyhow::Result<Wire> {
-        let channel = Endpoint::from_shared(format!("http://{endpoint}"))?.connect().await?;
+        let channel = holdfast_cluster_tests::connect(endpoint).await?;
         Ok(Wire { channel, metadata: MetadataMap::new() })
     }
 

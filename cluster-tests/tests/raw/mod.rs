@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::Cluster;
+use holdfast_cluster_tests::{Cluster, connect};
 use holdfast_proto::v1;
 use holdfast_proto::v1::change_sources_client::ChangeSourcesClient;
 use holdfast_proto::v1::cluster_client::ClusterClient;
@@ -38,8 +38,7 @@ impl Raw {
     pub async fn on_leader_and_follower(cluster: &Cluster) -> anyhow::Result<Vec<Raw>> {
         let mut both = Vec::new();
         for index in [cluster.leader().await?, cluster.follower().await?] {
-            let endpoint = format!("http://{}", cluster.endpoint(index));
-            both.push(Raw::on(Channel::from_shared(endpoint)?.connect().await?).await?);
+            both.push(Raw::on(connect(&cluster.endpoint(index)).await?).await?);
         }
         Ok(both)
     }
@@ -90,7 +89,7 @@ impl Raw {
     }
 
     /// How many would create a value, told to one more who then leaves.
-    pub async fn line_to_create(&mut self, object_id: i64, name: &str) -> anyhow::Result<u64> {
+    pub async fn queue_to_create(&mut self, object_id: i64, name: &str) -> anyhow::Result<u64> {
         let (context, namespace, name) = (self.context(), self.namespace.clone(), name.to_owned());
         let request = v1::AskToCreateRequest {
             context,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{
-    Cluster, Flow, HANG, Options, Prometheus, Proxy, http, is_timed, millis, skip,
+    Cluster, Flow, HANG, Options, Prometheus, Proxy, http, is_timed, millis,
 };
 
 use narrows::Narrows;
@@ -34,14 +34,12 @@ struct Stage {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_surface_says_what_the_table_says() -> anyhow::Result<()> {
-    let mut stage = match Prometheus::program("prometheus") {
-        Ok(program) => Stage::start(&program).await?,
-        Err(why) => return skip(&why),
-    };
+    let Some(program) = Prometheus::program("prometheus")? else { return Ok(()) };
+    let mut stage = Stage::start(&program).await?;
     let all = stage.cluster.endpoints().join(",");
 
     stage.begin(1).await?;
-    stage.cluster.network().change(|rules| rules.slow(3, millis(150))).ok().context("a delay")?;
+    stage.cluster.slow(2, millis(150))?;
     stage.expect("Far node", &all).await?;
     let tunnel = Proxy::start(&stage.cluster.endpoint(2)).await?;
     tunnel.up(Flow::Delay(millis(150)));
@@ -84,10 +82,7 @@ async fn every_surface_says_what_the_table_says() -> anyhow::Result<()> {
 
 #[test]
 fn the_other_alerts_fire_beyond_their_limits() -> anyhow::Result<()> {
-    let promtool = match Prometheus::program("promtool") {
-        Ok(program) => program,
-        Err(why) => return skip(&why),
-    };
+    let Some(promtool) = Prometheus::program("promtool")? else { return Ok(()) };
     let series = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/situations/rules.yml");
     let ended = Command::new(promtool).args(["test", "rules", series]).output()?;
     ensure!(ended.status.success(), "{ended:?}");

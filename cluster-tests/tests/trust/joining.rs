@@ -7,11 +7,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::wire::key_of;
-use super::{add, audited, is_private, new_node, refused, secured, text};
+use super::{add, audited, is_private, new_node, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn used_expired_revoked_and_mistyped_lines_are_refused() -> anyhow::Result<()> {
-    let cluster = secured(1).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let (used, expired, revoked) =
         (cluster.invite(&[])?, cluster.invite(&["--ttl", "1ms"])?, cluster.invite(&[])?);
     let id = format!("{:016x}", JoinLine::decode(&revoked).context("a line")?.secret.id());
@@ -20,22 +20,13 @@ async fn used_expired_revoked_and_mistyped_lines_are_refused() -> anyhow::Result
     cluster.settled().await?;
     let listed = cluster.succeed(&["members", "invitations"])?.stdout;
     for (line, why) in [(&used, "used"), (&expired, "expired"), (&revoked, "revoked")] {
-        refused(&new_node(&cluster, &["join", line])?, 5, "not-invited", why)?;
+        new_node(&cluster, &["join", line])?.refused(5, "not-invited", why)?;
         audited(&cluster, why).await?;
         ensure!(listed.contains(why), "{listed}");
     }
-    refused(
-        &new_node(&cluster, &["join", &used[..used.len() - 2]])?,
-        2,
-        "bad-join-line",
-        "mistyped",
-    )?;
-    refused(
-        &cluster.command(&["members", "invite", "--ttl", "3601s"])?,
-        2,
-        "bad-request",
-        "ttl_ms",
-    )?;
+    let ended = new_node(&cluster, &["join", &used[..used.len() - 2]])?;
+    ended.refused(2, "bad-join-line", "mistyped")?;
+    cluster.refused("members invite --ttl 3601s", 2, "bad-request", "ttl_ms")?;
 
     // The node that used it may run it again.
     cluster.kill(second);
@@ -58,7 +49,7 @@ async fn used_expired_revoked_and_mistyped_lines_are_refused() -> anyhow::Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_secret_is_sent_to_a_node_of_another_ca() -> anyhow::Result<()> {
-    let cluster = secured(1).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let (right, tap) = (cluster.invite(&[])?, TcpListener::bind("127.0.0.1:0").await?);
     let endpoints = vec![tap.local_addr()?.to_string()];
     let wrong =
@@ -73,12 +64,8 @@ async fn no_secret_is_sent_to_a_node_of_another_ca() -> anyhow::Result<()> {
         }
         anyhow::Ok(sent)
     });
-    refused(
-        &new_node(&cluster, &["join", &wrong.encode()])?,
-        5,
-        "not-invited",
-        "secret was not sent",
-    )?;
+    let ended = new_node(&cluster, &["join", &wrong.encode()])?;
+    ended.refused(5, "not-invited", "secret was not sent")?;
     // After its hello it sent only ChangeCipherSpec (6 bytes) and an encrypted alert (24 bytes).
     let sent = capture.await??;
     let hello = 5 + usize::from(u16::from_be_bytes([sent[3], sent[4]]));
@@ -90,7 +77,7 @@ async fn no_secret_is_sent_to_a_node_of_another_ca() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_away_learns_the_key_of_a_new_leader() -> anyhow::Result<()> {
-    let cluster = secured(3).await?;
+    let cluster = Cluster::start_secured(3).await?;
     cluster.kill(2);
     // So that the new node asks a follower first.
     cluster.succeed(&["members", "lead", "n2"])?;

@@ -5,9 +5,9 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
-use holdfast_cluster_tests::{Cluster, HANG, Options};
+use holdfast_cluster_tests::{Cluster, HANG, Options, run_holdfast};
 
-use super::{add, client, is_private, new_node, refused, secured, text};
+use super::{add, client, is_private, new_node, text};
 
 async fn value(client: &Client) -> anyhow::Result<Vec<u8>> {
     let object = client.state().get_object_id("a", "cli").await?;
@@ -23,7 +23,7 @@ async fn a_running_cluster_is_secured_by_one_command() -> anyhow::Result<()> {
     let (secure, follower) =
         (["trust", "secure", "--file", text(&file)], cluster.follower().await?);
     cluster.kill(follower);
-    refused(&cluster.command(&secure)?, 5, "refused", "does not answer")?;
+    cluster.command(&secure)?.refused(5, "refused", "does not answer")?;
     cluster.start_node(follower)?;
     cluster.settled().await?;
 
@@ -44,7 +44,7 @@ async fn a_running_cluster_is_secured_by_one_command() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewal_ends_old_files_and_lines_and_reaches_a_node_that_was_away() -> anyhow::Result<()>
 {
-    let cluster = secured(3).await?;
+    let cluster = Cluster::start_secured(3).await?;
     cluster.succeed(&["state", "set", "a", "b", "7"])?;
     let (ci, line, dir) =
         (add(&cluster, "ci", &[])?, cluster.invite(&[])?, cluster.dir().join("new"));
@@ -55,22 +55,12 @@ async fn a_renewal_ends_old_files_and_lines_and_reaches_a_node_that_was_away() -
     cluster.use_credential(&dir.join("admin.credential"))?;
     cluster.start_node(away)?;
     cluster.settled().await?;
-    refused(
-        &cluster.command(&["status", "--credential", text(ci.path())])?,
-        5,
-        "unauthenticated",
-        "renewed",
-    )?;
-    refused(&new_node(&cluster, &["join", &line])?, 5, "not-invited", "another CA")?;
+    cluster.refused("status --credential @/ci.credential", 5, "unauthenticated", "renewed")?;
+    new_node(&cluster, &["join", &line])?.refused(5, "not-invited", "another CA")?;
     let (mut stolen, file) = (ci.file().clone(), cluster.dir().join("stolen"));
     stolen.ca.clone_from(&cluster.credential().context("secured")?.file().ca);
     stolen.write(&file)?;
-    refused(
-        &cluster.command(&["status", "--credential", text(&file)])?,
-        5,
-        "unauthenticated",
-        "token",
-    )?;
+    cluster.refused("status --credential @/stolen", 5, "unauthenticated", "token")?;
 
     std::fs::rename(dir.join("ci.credential"), ci.path())?;
     // Its session has ended with the old token.
@@ -82,7 +72,7 @@ async fn a_renewal_ends_old_files_and_lines_and_reaches_a_node_that_was_away() -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
-    let cluster = secured(3).await?;
+    let cluster = Cluster::start_secured(3).await?;
     let (ci, backup) = (add(&cluster, "ci", &[])?, cluster.dir().join("a.backup"));
     cluster.succeed(&["state", "set", "a", "b", "7"])?;
     cluster.succeed(&["backup", text(&backup), "--verify"])?;
@@ -91,12 +81,11 @@ async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
     cluster.use_credential(ci.path())?;
     let (dir, old) = (cluster.data_dir(0), cluster.dir().join("old"));
     // A node may have applied what it has not written yet.
-    cluster.term(0)?;
-    cluster.wait_end(0, HANG).await?;
+    cluster.stop(0).await?;
     std::fs::rename(&dir, &old)?;
     let recover = ["recover", text(&old), "--into", text(&dir)];
-    let blind = holdfast_cluster_tests::serve_until_end(&recover, &[], HANG)?;
-    refused(&blind, 5, "unauthenticated", "may still work")?;
+    let blind = run_holdfast(&recover, &[], HANG)?;
+    blind.refused(5, "unauthenticated", "may still work")?;
     cluster.kill_all();
 
     for (command, old_node) in
@@ -123,7 +112,7 @@ async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_replaces_a_lost_admin_file() -> anyhow::Result<()> {
-    let cluster = secured(2).await?;
+    let cluster = Cluster::start_secured(2).await?;
     cluster.kill(1);
     cluster.start_node_with(1, &["--new-admin".to_owned()])?;
     let file = cluster.data_dir(1).join("admin.credential");
@@ -167,8 +156,7 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
         set_for_new_processes(offset)?;
         // First one node is wrong, and in the end all are.
         for index in cluster.running() {
-            cluster.kill(index);
-            cluster.start_node(index)?;
+            cluster.restart(index)?;
             cluster.settled().await?;
         }
         let leader = cluster.status(cluster.leader().await?).await?;
@@ -189,6 +177,6 @@ fn restore_from_the_future(cluster: &Cluster) -> anyhow::Result<()> {
     let (file, dir) = (cluster.dir().join("file"), cluster.dir().join("restored"));
     cluster.succeed(&["backup", text(&file), "--verify"])?;
     let restore = ["restore", text(&file), "--data-dir", text(&dir), "--trust-clock"];
-    refused(&cluster.command(&restore[..4])?, 9, "clock-behind", "--trust-clock")?;
+    cluster.command(&restore[..4])?.refused(9, "clock-behind", "--trust-clock")?;
     cluster.succeed(&restore).map(drop)
 }

@@ -12,12 +12,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::ensure;
-use holdfast_client::{Client, ClientConfig, Credential};
-use holdfast_cluster_tests::{Cluster, Ended, HANG, Options, ports};
-
-async fn secured(size: usize) -> anyhow::Result<Cluster> {
-    Cluster::start(size, Options { secured: true, ..Options::default() }).await
-}
+use holdfast_client::{Client, Credential};
+use holdfast_cluster_tests::{Cluster, Ended, patient, ports, serve_args};
 
 /// Adds a credential with `holdfast clients add`.
 fn add(cluster: &Cluster, name: &str, flags: &[&str]) -> anyhow::Result<Credential> {
@@ -28,26 +24,16 @@ fn add(cluster: &Cluster, name: &str, flags: &[&str]) -> anyhow::Result<Credenti
 }
 
 fn client(credential: &Credential) -> Client {
-    let config =
-        ClientConfig { call_timeout: HANG, ..ClientConfig::new(&credential.file().endpoints) };
-    Client::connect_with(config, Some(credential.clone()))
+    Client::connect_with(patient(credential.file().endpoints.clone()), Some(credential.clone()))
 }
 
 /// Runs a new node beside a cluster until it ends.
 fn new_node(cluster: &Cluster, args: &[&str]) -> anyhow::Result<Ended> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);
-    let (client, peer) = (ports[0].address(), ports[1].address());
+    let place = serve_args(dir.path(), &ports, &[]);
     cluster.command(
-        &[args, &["--data-dir", text(dir.path()), "--client-addr", &client, "--peer-addr", &peer]]
-            .concat(),
+        &args.iter().copied().chain(place[1..].iter().map(String::as_str)).collect::<Vec<_>>(),
     )
-}
-
-/// Checks the error of a command.
-fn refused(ended: &Ended, exit: i32, code: &str, why: &str) -> anyhow::Result<()> {
-    let says = ended.stderr.contains(&format!("error[{code}]")) && ended.stderr.contains(why);
-    ensure!(ended.code == Some(exit) && says, "not {code} because {why}: {ended:?}");
-    Ok(())
 }
 
 /// Waits for an audit line with this text, on any node.

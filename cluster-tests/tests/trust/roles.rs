@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::persistence::{Object, make_store};
-use holdfast_cluster_tests::{Cluster, Options, bound, millis, report};
+use holdfast_cluster_tests::{Cluster, Options, bound, holdfast, millis, report};
 use holdfast_proto::v1;
 use prost::Message as _;
 use tonic::Code;
 
 use super::wire::Wire;
-use super::{add, audited, refused, secured, text};
+use super::{add, audited, text};
 
 const OF_ALL: &str = "Status GetHealth ListMembers GetLastBackup GetSecurity Exchange";
 const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
@@ -39,7 +39,7 @@ fn calls() -> std::collections::BTreeMap<&'static str, bool> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_role_makes_only_its_calls_in_only_its_namespaces() -> anyhow::Result<()> {
-    let cluster = secured(3).await?;
+    let cluster = Cluster::start_secured(3).await?;
     let (follower, mut refusals) = (cluster.follower().await?, 0);
     // Empty requests are for the namespace `default`.
     let roles: [(&str, &[&str], &[&str]); 4] = [
@@ -109,7 +109,7 @@ async fn session(wire: &Wire) -> anyhow::Result<v1::WriteContext> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn numbers_belong_to_the_credential_that_opened_them() -> anyhow::Result<()> {
-    let cluster = secured(3).await?;
+    let cluster = Cluster::start_secured(3).await?;
     let owner = Wire::of(&cluster, 0, &add(&cluster, "owner", &[])?).await?;
     let other = Wire::of(&cluster, 1, &add(&cluster, "other", &[])?).await?;
     let (mut ours, mut theirs, name) =
@@ -201,32 +201,15 @@ async fn numbers_belong_to_the_credential_that_opened_them() -> anyhow::Result<(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_works_until_it_is_removed() -> anyhow::Result<()> {
-    let cluster = secured(3).await?;
-    let (ci, reader) = (add(&cluster, "ci", &[])?, add(&cluster, "reader", &["--read-only"])?);
-    let (file, program) = (text(ci.path()), holdfast_cluster_tests::holdfast()?);
-    cluster.succeed(&[
-        "lock",
-        "--credential",
-        file,
-        "a",
-        "--",
-        text(&program),
-        "state",
-        "set",
-        "a",
-        "b",
-        "7",
-    ])?;
-    ensure!(
-        cluster.succeed(&["state", "get", "a", "b", "--credential", text(reader.path())])?.stdout
-            == "7\n"
-    );
-    refused(
-        &cluster.command(&["state", "list", "--credential", file, "--namespace", "x"])?,
-        5,
-        "forbidden",
-        "namespace",
-    )?;
+    let cluster = Cluster::start_secured(3).await?;
+    let ci = add(&cluster, "ci", &[])?;
+    add(&cluster, "reader", &["--read-only"])?;
+    let (file, program) = (text(ci.path()), holdfast()?);
+    let locked = ["lock", "--credential", file, "a", "--", text(&program)];
+    cluster.succeed(&[&locked[..], &["state", "set", "a", "b", "7"]].concat())?;
+    ensure!(cluster.ok("state get a b --credential @/reader.credential")? == "7\n");
+    let elsewhere = "state list --credential @/ci.credential --namespace x";
+    cluster.refused(elsewhere, 5, "forbidden", "namespace")?;
     let (store, body) =
         (make_store(&format!("holdfast+tls:///default?credential={file}"))?, vec![7; 3 << 20]);
     let id = store.save(&Object::new("Large", body.clone())).await?;
@@ -250,19 +233,9 @@ async fn a_client_works_until_it_is_removed() -> anyhow::Result<()> {
         "clients remove: start of the command to the end of its streams on three nodes",
         format!("{:.0?}", began.elapsed()),
     );
-    refused(
-        &cluster.command(&["status", "--credential", file])?,
-        5,
-        "unauthenticated",
-        "was removed",
-    )?;
-    refused(&cluster.command(&["clients", "remove", "admin"])?, 5, "refused", "last admin")?;
-    refused(
-        &cluster.command(&["clients", "add", "new", "--file", file])?,
-        9,
-        "local-files",
-        "exists",
-    )?;
+    cluster.refused("status --credential @/ci.credential", 5, "unauthenticated", "was removed")?;
+    cluster.refused("clients remove admin", 5, "refused", "last admin")?;
+    cluster.refused("clients add new --file @/ci.credential", 9, "local-files", "exists")?;
     cluster.finish().await
 }
 

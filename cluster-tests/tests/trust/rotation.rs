@@ -6,27 +6,27 @@ use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::{Object, make_store};
 use holdfast_client::{Credential, LockOptions};
 use holdfast_cluster_tests::{
-    Cluster, HANG, NodeProcess, Options, released, skip, wait_for, without_elections,
+    Cluster, Ended, HANG, NodeProcess, Options, released, wait_for, without_elections,
 };
 use holdfast_proto::v1;
 
 use super::wire::Wire;
-use super::{add, audited, client, is_private, refused, secured, text};
+use super::{add, audited, client, is_private, text};
 
 /// Runs a read with this file.
-fn read(cluster: &Cluster, file: &Path) -> anyhow::Result<holdfast_cluster_tests::Ended> {
+fn read(cluster: &Cluster, file: &Path) -> anyhow::Result<Ended> {
     cluster.command(&["state", "list", "--credential", text(file)])
 }
 
 /// Waits until every node has applied what was acknowledged, and checks that the file is refused.
 async fn is_void(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
     cluster.same_state().await?;
-    refused(&read(cluster, file)?, 5, "unauthenticated", "token")
+    read(cluster, file)?.refused(5, "unauthenticated", "token")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
-    let cluster = secured(3).await?;
+    let cluster = Cluster::start_secured(3).await?;
     let ci = add(&cluster, "ci", &["--namespace", "jobs"])?;
     let (running, new, old) = (client(&ci), cluster.dir().join("new"), cluster.dir().join("old"));
     let held = running.locks().hold("job", &LockOptions::default()).await?;
@@ -57,7 +57,7 @@ async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
             cluster.succeed(&["clients", "rotate", "ci", "--finish"])?;
         }
         cluster.written_everywhere().await?;
-        refused(&read(&cluster, &old)?, 5, "unauthenticated", "rotated")?;
+        read(&cluster, &old)?.refused(5, "unauthenticated", "rotated")?;
     }
     stop.send(()).ok();
     writer.await?.context("a call of the running program")?;
@@ -73,35 +73,25 @@ async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
     let away = cluster.follower().await?;
     cluster.kill(away);
     std::fs::remove_file(&old)?;
-    refused(
-        &cluster.command(&["clients", "rotate", "ci", "--file", text(&old)])?,
-        5,
-        "refused",
-        "does not answer",
-    )?;
+    cluster.refused("clients rotate ci --file @/old", 5, "refused", "does not answer")?;
     ensure!(!old.exists(), "a useless file is left");
     cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_admin_is_rotated_and_renewed() -> anyhow::Result<()> {
-    let cluster = secured(1).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let (first, new) = (cluster.data_dir(0).join("admin.credential"), cluster.dir().join("new"));
-    refused(
-        &cluster.command(&["clients", "rotate", "nobody", "--finish"])?,
-        1,
-        "absent",
-        "no credential",
-    )?;
-    let reserved = ["clients", "add", "token-00000000000000ab-1", "--file", text(&new)];
-    refused(&cluster.command(&reserved)?, 2, "bad-request", "reserved")?;
+    cluster.refused("clients rotate nobody --finish", 1, "absent", "no credential")?;
+    let reserved = "clients add token-00000000000000ab-1 --file @/new";
+    cluster.refused(reserved, 2, "bad-request", "reserved")?;
     cluster.succeed(&["clients", "rotate", "admin", "--file", text(&new)])?;
     let finish = ["clients", "rotate", "admin", "--finish"];
-    refused(&cluster.command(&finish)?, 2, "bad-request", "its own token")?;
+    cluster.command(&finish)?.refused(2, "bad-request", "its own token")?;
     cluster.use_credential(&new)?;
     cluster.succeed(&finish)?;
     is_void(&cluster, &first).await?;
-    refused(&cluster.command(&["clients", "remove", "admin"])?, 5, "refused", "last admin")?;
+    cluster.refused("clients remove admin", 5, "refused", "last admin")?;
 
     // A renewal ends every token, even with the new CA.
     add(&cluster, "ci", &["--namespace", "jobs"])?;
@@ -121,10 +111,7 @@ async fn the_last_admin_is_rotated_and_renewed() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_waits_for_the_upgrade_of_all_members() -> anyhow::Result<()> {
-    let program = match released("1cde42b") {
-        Ok(program) => Some(program),
-        Err(why) => return skip(&why),
-    };
+    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
     let cluster =
         Cluster::start(2, Options { secured: true, program, ..Options::default() }).await?;
     cluster.kill(1);
@@ -150,23 +137,18 @@ async fn a_rotation_waits_for_the_upgrade_of_all_members() -> anyhow::Result<()>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_namespace_of_a_credential_need_not_be_named() -> anyhow::Result<()> {
-    let cluster = secured(1).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let (one, two) = (
         add(&cluster, "one", &["--namespace", "jobs"])?,
         add(&cluster, "two", &["--namespace", "a,b"])?,
     );
-    let file = ["--credential", text(one.path())];
-    cluster.succeed(&[&["state", "set", "a", "b", "7"], &file[..]].concat())?;
-    ensure!(
-        cluster.succeed(&["state", "get", "a", "b", "--namespace", "jobs"])?.stdout.trim() == "7"
-    );
-    let locked = cluster.succeed(
-        &[&["lock"], &file[..], &["job", "--", "printenv", "HOLDFAST_NAMESPACE"]].concat(),
-    )?;
-    ensure!(locked.stdout.trim() == "jobs", "{locked:?}");
-    let named = [&["state", "list", "--namespace", "default"], &file[..]].concat();
-    refused(&cluster.command(&named)?, 5, "forbidden", "\"default\"")?;
-    refused(&read(&cluster, two.path())?, 5, "forbidden", "\"default\"")?;
+    let file = "--credential @/one.credential";
+    cluster.ok(&format!("state set a b 7 {file}"))?;
+    ensure!(cluster.ok("state get a b --namespace jobs")? == "7\n");
+    ensure!(cluster.ok(&format!("lock {file} job -- printenv HOLDFAST_NAMESPACE"))? == "jobs\n");
+    let named = format!("state list --namespace default {file}");
+    cluster.refused(&named, 5, "forbidden", "\"default\"")?;
+    read(&cluster, two.path())?.refused(5, "forbidden", "\"default\"")?;
 
     let rust = client(&one);
     ensure!(rust.namespace() == "jobs" && rust.state().find_object_id("a", "cli").await?.is_some());

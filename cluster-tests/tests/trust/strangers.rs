@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Credential;
-use holdfast_cluster_tests::{Cluster, HANG, Options, http, serve_until_end};
+use holdfast_cluster_tests::{Cluster, HANG, Options, http, run_holdfast};
 use holdfast_proto::tls;
 use rcgen::KeyPair;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use super::wire::{Wire, key_of};
-use super::{add, audited, new_node, refused, secured, text};
+use super::{add, audited, new_node, text};
 
 const PEER_CALLS: &str =
     "Hello StreamAppend Vote PreVote TransferLeader InstallSnapshot Forward ReadIndex Digest Space";
@@ -65,31 +65,27 @@ async fn the_peer_port_answers_only_the_key_of_the_member_that_calls() -> anyhow
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clusters_of_another_kind_or_ca_refuse_each_other() -> anyhow::Result<()> {
-    let (cluster, other) = (secured(1).await?, secured(1).await?);
+    let (cluster, other) = (Cluster::start_secured(1).await?, Cluster::start_secured(1).await?);
     let plain = Cluster::start(1, Options::default()).await?;
     for command in [&["status"][..], &["state", "set", "a", "b", "1"]] {
         let call = |from: &Cluster, to: &Cluster| {
             from.command(&[command, &["--endpoints", &to.endpoint(0)]].concat())
         };
-        refused(&call(&plain, &cluster)?, 5, "unauthenticated", "--insecure-network")?;
-        refused(&call(&cluster, &plain)?, 5, "unauthenticated", "does not speak TLS")?;
-        refused(&call(&other, &cluster)?, 5, "unauthenticated", "another CA")?;
+        call(&plain, &cluster)?.refused(5, "unauthenticated", "--insecure-network")?;
+        call(&cluster, &plain)?.refused(5, "unauthenticated", "does not speak TLS")?;
+        call(&other, &cluster)?.refused(5, "unauthenticated", "another CA")?;
     }
     audited(&cluster, "refuses plain text").await?;
     audited(&plain, "speaks TLS").await?;
     audited(&cluster, "another CA").await?;
-    refused(
-        &new_node(&plain, &["serve", "--join", &cluster.endpoint(0)])?,
-        5,
-        "not-invited",
-        "join line",
-    )?;
+    let ended = new_node(&plain, &["serve", "--join", &cluster.endpoint(0)])?;
+    ended.refused(5, "not-invited", "join line")?;
 
     cluster.kill(0);
     let dir = cluster.data_dir(0);
     let opened =
-        serve_until_end(&["serve", "--insecure-network", "--data-dir", text(&dir)], &[], HANG)?;
-    refused(&opened, 2, "bad-config", "stays secured")?;
+        run_holdfast(&["serve", "--insecure-network", "--data-dir", text(&dir)], &[], HANG)?;
+    opened.refused(2, "bad-config", "stays secured")?;
     std::fs::remove_file(dir.join("TRUST"))?;
     cluster.start_node(0)?;
     ensure!(
@@ -101,7 +97,7 @@ async fn clusters_of_another_kind_or_ca_refuse_each_other() -> anyhow::Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_1_2_is_refused_on_both_ports() -> anyhow::Result<()> {
-    let cluster = secured(1).await?;
+    let cluster = Cluster::start_secured(1).await?;
     // RFC 5246, section 7.4.1.2: ECDHE-ECDSA-AES128-GCM-SHA256 with P-256.
     let hello = [
         &[22, 3, 1, 0, 63, 1, 0, 0, 59, 3, 3][..],
@@ -121,7 +117,7 @@ async fn tls_1_2_is_refused_on_both_ports() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_are_open_and_metrics_need_a_monitor() -> anyhow::Result<()> {
-    let cluster = secured(1).await?;
+    let cluster = Cluster::start_secured(1).await?;
     let endpoint = cluster.endpoint(0);
     for (page, status) in [("/livez", 200), ("/readyz", 200), ("/metrics", 401), ("/other", 401)] {
         ensure!(http::get(&endpoint, page).await?.status == status, "{page}");

@@ -5,10 +5,10 @@ mod site;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::is_full;
+use holdfast_cluster_tests::{Cluster, is_full};
 use holdfast_proto::v1::InitStep::{Accept, Check, Found};
 
-use super::{is_private, refused, text};
+use super::{is_private, text};
 use site::Site;
 
 /// How many of three nodes' data directories have accepted an init.
@@ -21,23 +21,23 @@ async fn init_needs_all_nodes_with_one_seed_and_one_list() -> anyhow::Result<()>
     let test = async |site: &mut Site| {
         let (ours, theirs) = (site.trust.clone(), site.path("other"));
         is_private(&ours.join("seed"))?;
-        refused(&site.command(&["trust", "new", text(&ours)])?, 9, "local-files", "exists")?;
+        site.command(&["trust", "new", text(&ours)])?.refused(9, "local-files", "exists")?;
         for index in 0..2 {
             site.start(index)?;
             site.says(index, "holdfast init").await?;
         }
-        refused(&site.command(&["status"])?, 3, "unreachable", "holdfast init")?;
-        refused(&site.command(&["init", "--timeout=1ms"])?, 4, "not-ready", &site.names[2])?;
+        site.command(&["status"])?.refused(3, "unreachable", "holdfast init")?;
+        site.command(&["init", "--timeout=1ms"])?.refused(4, "not-ready", &site.names[2])?;
 
         site.succeed(&["trust", "new", text(&theirs)])?;
         site.trust = theirs;
         let first = site.names[0].clone();
         let at_first = ["init", "--endpoints", &first];
-        refused(&site.command(&at_first)?, 5, "unauthenticated", "another CA")?;
+        site.command(&at_first)?.refused(5, "unauthenticated", "another CA")?;
         site.start(2)?;
         site.says(2, "do not have this node's seed").await?;
         site.trust = ours.clone();
-        refused(&site.command(&at_first)?, 5, "init-refused", "another seed")?;
+        site.command(&at_first)?.refused(5, "init-refused", "another seed")?;
 
         // The right CA, and a token that the seed does not name.
         let (admin, forged) = (ours.join("admin.credential"), site.path("forged"));
@@ -45,12 +45,12 @@ async fn init_needs_all_nodes_with_one_seed_and_one_list() -> anyhow::Result<()>
         file.token = holdfast_proto::secrets::Token::random();
         file.write(&forged)?;
         let init = site.command(&[&at_first[..], &["--credential", text(&forged)]].concat())?;
-        refused(&init, 5, "unauthenticated", "written with its seed")?;
+        init.refused(5, "unauthenticated", "written with its seed")?;
 
         site.start(2)?;
         site.listed = 2;
         site.start(1)?;
-        refused(&site.command(&["init"])?, 5, "init-refused", "the same --join")?;
+        site.command(&["init"])?.refused(5, "init-refused", "the same --join")?;
         ensure!(accepted(site) == 0);
         Ok(())
     };
@@ -100,12 +100,8 @@ async fn a_founder_without_its_disk_founds_no_second_cluster() -> anyhow::Result
         site.wipe(0)?;
         (0..3).try_for_each(|index| site.start(index))?;
         site.says(2, "waiting to join").await?;
-        refused(
-            &site.command(&["init"])?,
-            5,
-            "init-refused",
-            &format!("{}: it has", site.names[2]),
-        )?;
+        let ended = site.command(&["init"])?;
+        ended.refused(5, "init-refused", &format!("{}: it has", site.names[2]))?;
 
         // Late steps of the first init, and those of a second one that checked too early.
         let second = site.step(0, Check, 0).await?.incarnation;
@@ -154,7 +150,7 @@ async fn one_node_grows_and_is_wiped_removed_and_renewed() -> anyhow::Result<()>
         site.says(0, "holdfast init").await?;
         if is_full() {
             let init = site.command(&["init", "--timeout=1ms", "--endpoints", &site.names[0]])?;
-            refused(&init, 4, "not-ready", "takes it for a member")?;
+            init.refused(4, "not-ready", "takes it for a member")?;
         }
         site.listed = 3;
         site.start(0)?;
@@ -200,8 +196,8 @@ async fn one_node_grows_and_is_wiped_removed_and_renewed() -> anyhow::Result<()>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_a_seed_gets_one() -> anyhow::Result<()> {
-    let cluster = super::secured(1).await?;
-    refused(&cluster.command(&["members", "admit", "a:1"])?, 5, "refused", "renew --seed")?;
+    let cluster = Cluster::start_secured(1).await?;
+    cluster.refused("members admit a:1", 5, "refused", "renew --seed")?;
     let dir = cluster.dir().join("renewed");
     cluster.succeed(&["trust", "renew", text(&dir), "--seed"])?;
     cluster.use_credential(&dir.join("admin.credential"))?;

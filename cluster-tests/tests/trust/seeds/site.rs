@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, ClientConfig, Credential};
 use holdfast_cluster_tests::ports::{self, Port};
 use holdfast_cluster_tests::{
-    Ended, HANG, NodeProcess, PATIENCE, http, serve_until_end, slow_elections, wait_for,
+    Ended, HANG, NodeProcess, PATIENCE, http, run_holdfast, slow_elections, wait_for,
 };
 use holdfast_proto::v1::{InitRequest, InitResponse, InitStep};
 use tempfile::TempDir;
@@ -70,14 +70,12 @@ impl Site {
         let (admin, endpoints) = (self.trust.join("admin.credential"), self.names.join(","));
         let env =
             [("HOLDFAST_CREDENTIAL", text(&admin)), ("HOLDFAST_ENDPOINTS", &endpoints), PATIENCE];
-        serve_until_end(args, &env, HANG)
+        run_holdfast(args, &env, HANG)
     }
 
     /// The standard output of a command that must succeed.
     pub(super) fn succeed(&self, args: &[&str]) -> anyhow::Result<String> {
-        let ended = self.command(args)?;
-        ensure!(ended.code == Some(0), "{args:?}: {ended:?}");
-        Ok(ended.stdout)
+        self.command(args)?.ok().with_context(|| format!("{args:?}"))
     }
 
     /// Waits until `/readyz` of a node has this text.

@@ -120,8 +120,7 @@ impl Site {
     /// As [`Site::client`], with settings changed by `change`.
     #[must_use]
     pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
-        let mut config = ClientConfig::new(self.machines.iter().map(Machine::endpoint));
-        config.call_timeout = crate::HANG;
+        let mut config = crate::patient(self.machines.iter().map(Machine::endpoint).collect());
         change(&mut config);
         Client::connect(config)
     }

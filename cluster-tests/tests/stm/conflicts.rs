@@ -11,7 +11,9 @@ use holdfast_client::stm::{
     Codec, CommitError, Content, Interrupt, Isolation, Key, Plan, Prefix, Store, TransactError,
     TransactOptions, Transaction, Value, Writes,
 };
-use holdfast_cluster_tests::{Cluster, bound, is_timed, lasting, millis, report, scale, timed};
+use holdfast_cluster_tests::{
+    Cluster, Options, bound, is_timed, lasting, millis, report, scale, timed,
+};
 use tokio::sync::{Barrier, Notify};
 
 const ISOLATIONS: [Isolation; 4] = [
@@ -21,6 +23,11 @@ const ISOLATIONS: [Isolation; 4] = [
     Isolation::ReadCommitted,
 ];
 const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// These are rules of the client, so one node is enough, unless times are measured.
+async fn start() -> anyhow::Result<Cluster> {
+    Cluster::start(timed(3, 1), Options::default()).await
+}
 
 fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
@@ -43,7 +50,7 @@ async fn value(store: &Store, name: &str) -> anyhow::Result<Option<i64>> {
 // T1 T2 T3
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = start().await?;
     let (store, other) = (stm(&cluster.client()), stm(&cluster.client()));
 
     // A variable that is not there reads as version 0, and reading it writes nothing.
@@ -91,15 +98,6 @@ async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
         stale.set(&9)?;
         self::conflict(stale.commit().await)?;
     }
-
-    // A version that a variable has never had is no conflict: it is refused.
-    let from_future = Plan::new().expect_version(key("x"), 99).delete(key("x"));
-    match store.prepare(from_future).commit().await {
-        Err(CommitError::Refused(error)) => {
-            ensure!(error.reason() == Some("VERSION_FROM_FUTURE"), "{error}");
-        }
-        other => bail!("{other:?}"),
-    }
     ensure!(store.delete(&key("x")).await? && !store.delete(&key("x")).await?, "gone once");
     cluster.finish().await
 }
@@ -114,7 +112,7 @@ fn conflict(committed: Result<u64, CommitError>) -> anyhow::Result<holdfast_clie
 // T2: all or none, and one snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn collections_are_written_whole() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = start().await?;
     let store = stm(&cluster.client());
     let keys = || ["a", "b", "c"].map(key);
     let mut one = store.using(keys()).await?;
@@ -164,7 +162,7 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     let rounds: u64 = scale(1_000, 15);
-    let cluster = Cluster::start_three().await?;
+    let cluster = start().await?;
     let store = stm(&cluster.client());
     put(&store, "common", 1).await?;
     let clients: Vec<Store> = (0..4).map(|n| stm(&cluster.client_on(n))).collect();
@@ -279,7 +277,7 @@ async fn race(
 // T4: lost updates, write skew, blind writes: what each level forbids, and what it allows.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = start().await?;
     // Two clients of their own: those of one process would go one after the other.
     let clients = [cluster.client_on(0), cluster.client_on(1)];
     let store = stm(&cluster.client());
@@ -322,7 +320,7 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
 // T4: at the serializable levels no run ever sees what was never there at one time.
 #[tokio::test(flavor = "multi_thread")]
 async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = start().await?;
     let (client, store) = (cluster.client(), stm(&cluster.client()));
     for isolation in ISOLATIONS {
         let mut pair = store.using([key("x"), key("y")]).await?;
@@ -354,19 +352,10 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
         let (runs, is_torn) = (seen.len(), is_torn.load(Ordering::Relaxed));
         let may_tear = matches!(isolation, Isolation::RepeatableReads | Isolation::ReadCommitted);
         ensure!(is_torn == may_tear, "{isolation:?}: a run saw two revisions: {is_torn}");
-        match isolation {
-            // The first run was given up when it read y.
-            Isolation::SerializableSnapshot | Isolation::Serializable => {
-                ensure!(sum == (1, 1) && runs == 2, "{isolation:?}: {sum:?} in {runs} runs");
-            }
-            // It ran to its end with what was never there, and was then not applied.
-            Isolation::RepeatableReads => {
-                ensure!(sum == (1, 1) && runs == 2, "{isolation:?}: {sum:?} in {runs} runs");
-            }
-            Isolation::ReadCommitted => {
-                ensure!(sum == (0, 1) && runs == 1, "{isolation:?}: {sum:?} in {runs} runs");
-            }
-        }
+        // A serializable run is given up when it reads y. With repeatable reads it ends, and is not applied.
+        let expected =
+            if isolation == Isolation::ReadCommitted { ((0, 1), 1) } else { ((1, 1), 2) };
+        ensure!((sum, runs) == expected, "{isolation:?}: {sum:?} in {runs} runs");
     }
     cluster.finish().await
 }
@@ -375,7 +364,7 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     const LARGE: usize = 9;
-    let cluster = Cluster::start_three().await?;
+    let cluster = start().await?;
     let store = stm(&cluster.client());
     let large = |n: usize| key(&format!("large-{n}"));
     let write = |n: usize, of: u8| {
@@ -415,9 +404,9 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
 
 // T4: many transactions of one program that touch one variable go one after the other, and do not fight.
 #[tokio::test(flavor = "multi_thread")]
-async fn transactions_of_one_program_stand_in_line() -> anyhow::Result<()> {
+async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let (tasks, rounds): (u64, u64) = (timed(16, 4), scale(100, timed(20, 5)));
-    let cluster = Cluster::start_three().await?;
+    let cluster = start().await?;
     let client = cluster.client();
     let counting = (0..tasks).map(|_| {
         let store = stm(&client);
@@ -441,8 +430,8 @@ async fn transactions_of_one_program_stand_in_line() -> anyhow::Result<()> {
     let runs: u64 = futures::future::try_join_all(counting).await?.into_iter().sum();
     let transactions = tasks * rounds;
     ensure!(value(&stm(&client), "n").await? == Some(i64::try_from(transactions)?), "lost updates");
-    // In vain runs who finds nobody in the line, but others who do not either.
-    // A task leaves the line after a second, so this is a bound on time.
+    // A run is wasted when several tasks find the queue empty at the same time.
+    // A task leaves the queue after a second, so this is a bound on time.
     if is_timed() {
         ensure!(runs <= transactions * 3 / 2, "{runs} runs of {transactions} transactions");
     }
@@ -456,7 +445,7 @@ async fn transactions_of_one_program_stand_in_line() -> anyhow::Result<()> {
 // T4
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
+    let cluster = start().await?;
     let store = stm(&cluster.client());
     put(&store, "other", 0).await?;
     let (mut runs, has_read) = (0, &Notify::new());

@@ -1,5 +1,6 @@
 //! A cluster of real nodes on loopback.
 
+mod commands;
 mod faults;
 mod secured;
 
@@ -63,6 +64,14 @@ impl Options {
     pub fn electing() -> Options {
         Options { elections: true, ..Options::default() }
     }
+
+    /// These options, with a snapshot after `every` entries and a log that keeps `keep` entries behind it.
+    #[must_use]
+    pub fn with_short_log(mut self, (every, keep): (u64, u64)) -> Options {
+        self.args.push(format!("--snapshot-every-entries={every}"));
+        self.args.push(format!("--log-keep-entries={keep}"));
+        self
+    }
 }
 
 /// Nodes that belong together. Index 0 is the node with id 1, and so on. All methods take `&self`,
@@ -118,6 +127,11 @@ impl Cluster {
         Cluster::start(3, Options::default()).await
     }
 
+    /// As [`Cluster::start`], for a secured cluster.
+    pub async fn start_secured(size: usize) -> anyhow::Result<Cluster> {
+        Cluster::start(size, Options { secured: true, ..Options::default() }).await
+    }
+
     fn prepare(mut options: Options) -> anyhow::Result<Cluster> {
         options.network |= round_trip().is_some();
         let dir = tempfile::Builder::new().prefix("holdfast-test-").tempdir()?;
@@ -133,7 +147,7 @@ impl Cluster {
         self.add(&[])?;
         self.form()?;
         match self.options.secured {
-            true => self.start_secured().await?,
+            true => self.secure_first_node().await?,
             false => self.start_node(0)?,
         }
         self.wait("the first node leads", || self.leader_now()).await?;
@@ -276,6 +290,11 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&std::fs::read(path)?).into_owned())
     }
 
+    /// Waits until node `index` has logged this text.
+    pub async fn logged(&self, index: usize, text: &str) -> anyhow::Result<()> {
+        self.wait(text, async || self.log(index).ok()?.contains(text).then_some(())).await
+    }
+
     /// A directory that goes away with this cluster, for what else a test needs.
     #[must_use]
     pub fn dir(&self) -> PathBuf {
@@ -299,7 +318,7 @@ impl Cluster {
     /// As [`Cluster::client`], with settings changed by `change`.
     #[must_use]
     pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
-        let mut config = ClientConfig { call_timeout: HANG, ..ClientConfig::new(self.endpoints()) };
+        let mut config = crate::patient(self.endpoints());
         change(&mut config);
         Client::connect_with(config, self.credential())
     }
@@ -357,6 +376,12 @@ impl Cluster {
     /// If a node ended by itself, or after [`HANG`].
     pub async fn leader(&self) -> anyhow::Result<usize> {
         self.wait("there is a leader", || self.leader_now()).await
+    }
+
+    /// Waits until another node than `old` leads.
+    pub async fn leader_other_than(&self, old: usize, within: Duration) -> anyhow::Result<usize> {
+        let other = async || self.leader_now().await.filter(|leader| *leader != old);
+        wait_for("another node leads", within, other).await
     }
 
     /// A node that runs and does not lead.
@@ -589,19 +614,10 @@ fn serve_args(node: &Node, options: &Options) -> Vec<String> {
         true => behind_network(node.id, &node.peer).to_string(),
         false => node.peer.address(),
     };
-    let mut args: Vec<String> = [
-        "serve",
-        "--data-dir",
-        &node.data_dir.to_string_lossy(),
-        "--client-addr",
-        &node.client.address(),
-        "--peer-addr",
-        &listen,
-        "--node-id",
-        &node.id.to_string(),
-    ]
-    .map(str::to_owned)
-    .to_vec();
+    let (dir, client, id) = (node.data_dir.to_string_lossy(), node.client.address(), node.id);
+    let args = ["serve", "--data-dir", &dir, "--client-addr", &client, "--peer-addr", &listen];
+    let mut args = args.map(str::to_owned).to_vec();
+    args.extend(["--node-id".to_owned(), id.to_string()]);
     if options.hide_endpoints {
         args.extend(["--advertise-client".to_owned(), node.closed.address()]);
     }

@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{Event, WatchFilter, WatchOptions};
-use holdfast_cluster_tests::{Cluster, HANG, Options, bound, report, scale};
+use holdfast_cluster_tests::{Cluster, Options, bound, connect, report, scale};
 use holdfast_proto::v1;
 use holdfast_proto::v1::stm_client::StmClient;
 use tonic::transport::Channel;
@@ -51,56 +50,6 @@ fn committed(response: &v1::CommitResponse) -> anyhow::Result<u64> {
     revision(response.header.as_ref())
 }
 
-// T1 T2 T3
-#[tokio::test(flavor = "multi_thread")]
-async fn commits_are_whole_and_conflicts_tell_what_is_there() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
-    for mut raw in Raw::on_leader_and_follower(&cluster).await? {
-        let nobody = raw.variables(&[b"x", b"y"]).await?;
-        ensure!(nobody.variables.iter().all(|one| one.version == 0 && one.mod_revision == 0));
-        let json = v1::VariableWrite { codec: v1::Codec::Json.into(), ..put(b"y", "1") };
-        let first =
-            committed(&raw.commit(vec![absent(b"x")], vec![put(b"x", "one"), json]).await?)?;
-        let found = raw.variables(&[b"y", b"x", b"z"]).await?;
-        let said: Vec<_> =
-            found.variables.iter().map(|one| (one.version, one.mod_revision)).collect();
-        ensure!(said == [(1, first), (1, first), (0, 0)], "{found:?}");
-        ensure!(found.variables[0].codec() == v1::Codec::Json, "{found:?}");
-        ensure!(
-            found.variables[0].value == b"1" && found.variables[1].value == b"one",
-            "{found:?}"
-        );
-
-        let second =
-            committed(&raw.commit(vec![is(b"x", 1, first)], vec![put(b"x", "two")]).await?)?;
-        // Of three comparisons two fail; nothing is written, and what is there now comes back.
-        let compared = vec![is(b"x", 1, first), is(b"y", 1, first), is(b"z", 3, first)];
-        let lost = raw.commit(compared, vec![put(b"x", "three"), put(b"y", "2")]).await?;
-        ensure!(!lost.committed && lost.conflicts_total == 2, "{lost:?}");
-        ensure!(revision(lost.header.as_ref())? >= second, "{lost:?}");
-        let told: Vec<_> = lost
-            .conflicts
-            .iter()
-            .map(|conflict| conflict.variable.clone().unwrap_or_default())
-            .collect();
-        ensure!(lost.conflicts.iter().all(|conflict| conflict.has_value), "{lost:?}");
-        let expected = raw.variables(&[b"x", b"z"]).await?.variables;
-        ensure!(told == expected && told[0].value == b"two", "{told:?}");
-        ensure!(raw.variables(&[b"y"]).await?.variables[0].version == 1, "half a commit");
-
-        // T2: one that was deleted and created again is another one, though its version is the same.
-        committed(&raw.commit(vec![], vec![delete(b"y")]).await?)?;
-        let again = committed(&raw.commit(vec![absent(b"y")], vec![put(b"y", "1")]).await?)?;
-        let lost = raw.commit(vec![is(b"y", 1, first)], vec![put(b"y", "2")]).await?;
-        ensure!(!lost.committed, "{lost:?}");
-        // A comparison alone is answered at a revision, and makes none.
-        let same = committed(&raw.commit(vec![is(b"y", 1, again)], vec![]).await?)?;
-        ensure!(same >= again && raw.revision().await? == same, "{same} after {again}");
-        committed(&raw.commit(vec![], vec![delete(b"x"), delete(b"y")]).await?)?;
-    }
-    cluster.finish().await
-}
-
 // T2 G11
 #[tokio::test(flavor = "multi_thread")]
 async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
@@ -119,14 +68,6 @@ async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
         let answer = raw.commit(vec![], vec![put(b"x", "2"), delete(b"x")]).await;
         let fields = [("field", "writes"), ("first", "0"), ("again", "1")];
         refused(answer, Code::InvalidArgument, "DUPLICATE_KEY", &fields)?;
-        let answer = raw.commit(vec![absent(b"")], vec![]).await;
-        refused(answer, Code::InvalidArgument, "NAME_EMPTY", &[("field", "key")])?;
-        let answer = raw.commit(vec![], vec![put(&[7; 1025], "1")]).await;
-        let fields = [("field", "key"), ("actual", "1025"), ("allowed", "1024")];
-        refused(answer, Code::InvalidArgument, "NAME_TOO_LONG", &fields)?;
-        let answer = raw.commit(vec![], vec![put(b"x", vec![7; MIB + 1])]).await;
-        let fields = [("actual", "1048577"), ("allowed", "1048576")];
-        refused(answer, Code::InvalidArgument, "VALUE_TOO_LARGE", &fields)?;
         for codec in [0, 77] {
             let write = v1::VariableWrite { codec, ..put(b"x", "2") };
             let answer = raw.commit(vec![], vec![put(b"y", "1"), write]).await;
@@ -134,6 +75,8 @@ async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
             ensure!(message.is_some_and(|text| text.contains("writes[1].codec")), "{answer:?}");
             refused(answer, Code::InvalidArgument, "BAD_REQUEST", &[])?;
         }
+        // A comparison alone is answered at a revision, and makes none either.
+        ensure!(committed(&raw.commit(vec![is(b"x", 1, now)], vec![]).await?)? == now);
         ensure!(raw.revision().await? == now, "a refused commit changed something");
         committed(&raw.commit(vec![is(b"x", 1, now)], vec![delete(b"x")]).await?)?;
     }
@@ -173,15 +116,19 @@ async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Resu
         committed(&raw.commit(vec![], writes.clone()).await?).context("8 MiB")?;
         let nths: Vec<[u8; 1]> = (0..8).map(|nth| [nth]).collect();
         let asked: Vec<&[u8]> = nths.iter().map(<[u8; 1]>::as_slice).collect();
-        let found = raw.variables(&asked).await.context("read 8 MiB")?;
+        // The answer has the order of the request, not that of the keys.
+        let backwards: Vec<&[u8]> = asked.iter().copied().rev().collect();
+        let found = raw.variables(&backwards).await.context("read 8 MiB")?;
         let is_same = |(one, write): (&v1::Variable, &v1::VariableWrite)| one.value == write.value;
-        ensure!(found.variables.iter().zip(&writes).all(is_same), "other values came back");
+        ensure!(found.variables.iter().rev().zip(&writes).all(is_same), "other values came back");
 
         let written = (0..KEYS).map(|key| put(format!("k{key}").as_bytes(), "1")).collect();
-        committed(&raw.commit(keys(KEYS).collect(), written).await?).context("4,096 keys")?;
+        let at =
+            committed(&raw.commit(keys(KEYS).collect(), written).await?).context("4,096 keys")?;
         // And now none of these comparisons holds.
         let lost = raw.commit(keys(KEYS).collect(), vec![]).await?;
         ensure!(!lost.committed && lost.conflicts_total as usize == KEYS, "{:?}", lost.header);
+        ensure!(revision(lost.header.as_ref())? >= at, "{:?} after {at}", lost.header);
         ensure!(lost.conflicts.len() == 256 && lost.conflicts.iter().all(|one| one.has_value));
         let deleted = (0..KEYS).map(|key| delete(format!("k{key}").as_bytes())).collect();
         committed(&raw.commit(vec![], deleted).await?)?;
@@ -429,9 +376,7 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
 async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
     const VALUES: u8 = 40;
     let cluster = Cluster::start(1, Options::default()).await?;
-    let endpoint = format!("http://{}", cluster.endpoint(0));
-    let channel = Channel::from_shared(endpoint)?.connect().await?;
-    let mut raw = Raw::on(channel).await?;
+    let mut raw = Raw::on(connect(&cluster.endpoint(0)).await?).await?;
     for nth in 0..VALUES {
         committed(&raw.commit(vec![], vec![put(&[nth], vec![nth; MIB])]).await?)?;
     }
@@ -471,36 +416,4 @@ async fn stop_reading(raw: &mut Raw, silence: Duration) -> anyhow::Result<(usize
             Err(status) => return Ok((told, Some(status))),
         }
     }
-}
-
-// T4 W1
-#[tokio::test(flavor = "multi_thread")]
-async fn watches_tell_of_the_variables_that_they_ask_for() -> anyhow::Result<()> {
-    let cluster = Cluster::start_three().await?;
-    let mut raw = Raw::on_leader_and_follower(&cluster).await?.pop().context("two")?;
-    let filters = vec![WatchFilter::Variable(b"a/".to_vec())];
-    let options = WatchOptions { filters, ..WatchOptions::default() };
-    let mut watch = cluster.client().watch(options).await?;
-    let first = committed(
-        &raw.commit(vec![], vec![put(b"b/x", "1"), put(b"a/y", "1"), put(b"a/x", "1")]).await?,
-    )?;
-    let lost = raw.commit(vec![absent(b"a/x")], vec![put(b"a/x", "2")]).await?;
-    ensure!(!lost.committed, "{lost:?}");
-    let second = committed(
-        &raw.commit(vec![is(b"a/x", 1, first)], vec![put(b"a/x", "2"), delete(b"a/y")]).await?,
-    )?;
-    let mut seen = Vec::new();
-    while seen.len() < 4 {
-        let change = tokio::time::timeout(HANG, watch.next()).await??;
-        let Event::Variable { key, version } = change.event else { bail!("{change:?}") };
-        seen.push((change.revision, key, version));
-    }
-    let expected = [
-        (first, b"a/x".to_vec(), Some(1)),
-        (first, b"a/y".to_vec(), Some(1)),
-        (second, b"a/x".to_vec(), Some(2)),
-        (second, b"a/y".to_vec(), None),
-    ];
-    ensure!(seen == expected, "{seen:?}");
-    cluster.finish().await
 }

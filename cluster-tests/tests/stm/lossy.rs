@@ -14,7 +14,7 @@ use holdfast_cluster_tests::{
 };
 use tokio::sync::watch;
 
-use crate::lossy_calls::LossyCalls;
+use super::lossy_calls::LossyCalls;
 
 /// One in so many commits is of the variable that all clients write.
 const SHARED_IN: usize = 4;

@@ -100,9 +100,7 @@ impl Trouble {
 
 /// Snapshots and purges all the time, so that kills meet them, and nodes that come back need one.
 fn options() -> Options {
-    let (every, keep) = scale(("300", "50"), ("50", "10"));
-    let args = ["--snapshot-every-entries", every, "--log-keep-entries", keep];
-    Options { args: args.map(str::to_owned).to_vec(), ..Options::electing() }
+    Options::electing().with_short_log(scale((300, 50), (50, 10)))
 }
 
 // T2 T3 T4

@@ -1,0 +1,51 @@
+//! What many tests need as clients: connections, stores, leases and bodies.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use holdfast_client::persistence::ClusterStore;
+use holdfast_client::{Client, ClientConfig, Instance, Lease, LeaseHolder, Opened, OpenedLease};
+use tonic::transport::Channel;
+
+use crate::HANG;
+
+/// A ttl that outlasts every test.
+pub const LONG_TTL: Duration = Duration::from_secs(3600);
+
+/// A plain connection to `host:port`, for the generated clients.
+pub async fn connect(endpoint: &str) -> anyhow::Result<Channel> {
+    Ok(Channel::from_shared(format!("http://{endpoint}"))?.connect().await?)
+}
+
+/// The default settings for these endpoints, with a call timeout of [`HANG`].
+pub fn patient(endpoints: Vec<String>) -> ClientConfig {
+    ClientConfig { call_timeout: HANG, ..ClientConfig::new(endpoints) }
+}
+
+/// A store with a new client of these endpoints.
+pub fn store_at(endpoints: Vec<String>) -> ClusterStore {
+    ClusterStore::new(patient(endpoints))
+}
+
+/// Opens a master's lease, which must be free. Nothing renews it.
+pub async fn lease(client: &Client, name: &str, ttl: Duration) -> anyhow::Result<Lease> {
+    match client.masters().open_lease(name, &Instance::random(), ttl).await? {
+        OpenedLease::Granted(lease) => Ok(lease),
+        held => bail!("the lease of {name} is taken: {held:?}"),
+    }
+}
+
+/// As [`lease`], with a holder that renews it.
+pub async fn holder(client: &Client, name: &str, ttl: Duration) -> anyhow::Result<LeaseHolder> {
+    match LeaseHolder::open(client, name, &Instance::random(), ttl).await? {
+        Opened::Granted(holder) => Ok(holder),
+        Opened::HeldBy(by) => bail!("the lease of {name} is taken: {by:?}"),
+    }
+}
+
+/// Bytes that depend only on the seed, do not compress, and have no two equal chunks.
+pub fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut noise);
+    noise
+}

@@ -1,0 +1,58 @@
+//! Runs `holdfast` against a cluster. All these methods block.
+
+use std::ffi::OsStr;
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+
+use super::Cluster;
+use crate::{Ended, HANG, PATIENCE, run_holdfast, scale};
+
+impl Cluster {
+    /// Runs a command against this cluster, with its credential.
+    pub fn command(&self, args: &[&str]) -> anyhow::Result<Ended> {
+        let credential =
+            self.credential().map(|it| it.path().display().to_string()).unwrap_or_default();
+        let endpoints = self.endpoints().join(",");
+        let env =
+            [("HOLDFAST_ENDPOINTS", &*endpoints), ("HOLDFAST_CREDENTIAL", &credential), PATIENCE];
+        // A backup or a restore at full scale takes minutes.
+        run_holdfast(args, &env, scale(4 * HANG, HANG))
+    }
+
+    /// As [`Cluster::command`], for one that must succeed.
+    pub fn succeed(&self, args: &[&str]) -> anyhow::Result<Ended> {
+        let ended = self.command(args)?;
+        ensure!(ended.code == Some(0), "{args:?}: {ended:?}");
+        Ok(ended)
+    }
+
+    /// As [`Cluster::command`], for words with blanks between them. `@` stands for [`Cluster::dir`].
+    pub fn run(&self, line: &str) -> anyhow::Result<Ended> {
+        let dir = self.dir().display().to_string();
+        let words: Vec<String> = line.split(' ').map(|word| word.replace('@', &dir)).collect();
+        self.command(&words.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    /// The output of a line that must succeed.
+    pub fn ok(&self, line: &str) -> anyhow::Result<String> {
+        self.run(line)?.ok().with_context(|| line.to_owned())
+    }
+
+    /// As [`Cluster::ok`], with `-o json`.
+    pub fn json(&self, line: &str) -> anyhow::Result<Value> {
+        Ok(serde_json::from_str(&self.ok(&format!("{line} -o json"))?)?)
+    }
+
+    /// Runs a line that must fail; see [`Ended::refused`].
+    pub fn refused(&self, line: &str, exit: i32, code: &str, why: &str) -> anyhow::Result<()> {
+        self.run(line)?.refused(exit, code, why).with_context(|| line.to_owned())
+    }
+
+    /// Runs node `index` with [`Cluster::serve_args`] and these flags, until it ends by itself.
+    pub fn serve_until_end(&self, index: usize, flags: &[&str]) -> anyhow::Result<Ended> {
+        let args = self.serve_args(index);
+        let args = args.iter().map(OsStr::new).chain(flags.iter().map(OsStr::new));
+        run_holdfast(&args.collect::<Vec<_>>(), &[], HANG)
+    }
+}

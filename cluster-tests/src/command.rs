@@ -1,0 +1,104 @@
+//! Runs a command to its end, and checks how it ended.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+
+use crate::programs;
+
+/// How often a process is checked for its end.
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+
+/// The result of a command.
+#[derive(Debug)]
+pub struct Ended {
+    /// Its exit code; `None` if a signal ended it.
+    pub code: Option<i32>,
+    /// Its standard output.
+    pub stdout: String,
+    /// Its standard error.
+    pub stderr: String,
+    /// How long it ran.
+    pub took: Duration,
+}
+
+impl Ended {
+    /// Runs a command, and kills it if it has not ended within this time. Blocks.
+    pub fn of(command: &mut Command, within: Duration) -> anyhow::Result<Ended> {
+        let dir = tempfile::tempdir()?;
+        let (out, err) = (dir.path().join("out"), dir.path().join("err"));
+        let started = Instant::now();
+        command.stdout(File::create(&out)?).stderr(File::create(&err)?);
+        let mut child = command.spawn().with_context(|| format!("start {command:?}"))?;
+        let ended = wait_end(&mut child, within);
+        if ended.is_err() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        let took = started.elapsed();
+        let text = |path| std::fs::read(path).map(|b| String::from_utf8_lossy(&b).into_owned());
+        let (stdout, stderr) = (text(&out)?, text(&err)?);
+        let status = ended.with_context(|| format!("{command:?}: it said\n{stdout}{stderr}"))?;
+        Ok(Ended { code: status.code(), stdout, stderr, took })
+    }
+
+    /// The standard output of a command that must have succeeded.
+    pub fn ok(self) -> anyhow::Result<String> {
+        ensure!(self.code == Some(0), "{self:?}");
+        Ok(self.stdout)
+    }
+
+    /// Its standard output as JSON.
+    pub fn json(&self) -> anyhow::Result<Value> {
+        serde_json::from_str(&self.stdout).with_context(|| format!("{self:?}"))
+    }
+
+    /// Checks the exit code, and that standard error has all these texts and no panic.
+    pub fn fails(&self, exit: i32, texts: &[&str]) -> anyhow::Result<()> {
+        let has_all = texts.iter().all(|text| self.stderr.contains(text));
+        ensure!(self.code == Some(exit) && has_all, "not exit {exit} with {texts:?}: {self:?}");
+        ensure!(!self.stderr.contains("panicked"), "{self:?}");
+        Ok(())
+    }
+
+    /// As [`Ended::fails`], for the error with this code and reason.
+    pub fn refused(&self, exit: i32, code: &str, why: &str) -> anyhow::Result<()> {
+        self.fails(exit, &[&format!("error[{code}]: "), why])
+    }
+}
+
+/// Runs `holdfast` with these arguments and variables, as [`Ended::of`] does.
+pub fn run_holdfast(
+    args: &[impl AsRef<OsStr>],
+    env: &[(&str, &str)],
+    within: Duration,
+) -> anyhow::Result<Ended> {
+    Ended::of(isolated(programs::holdfast()?).args(args).envs(env.iter().copied()), within)
+}
+
+/// A command without input and colours, which inherits no `HOLDFAST_*` variable.
+pub(crate) fn isolated(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("HOLDFAST_") {
+            command.env_remove(name);
+        }
+    }
+    command.env("NO_COLOR", "1").stdin(Stdio::null());
+    command
+}
+
+pub(crate) fn wait_end(child: &mut Child, within: Duration) -> anyhow::Result<ExitStatus> {
+    let deadline = Instant::now() + within;
+    loop {
+        if let Some(status) = child.try_wait()? {
+            return Ok(status);
+        }
+        ensure!(Instant::now() < deadline, "it has not ended within {within:?}");
+        std::thread::sleep(LOOK_EVERY);
+    }
+}

@@ -1,0 +1,72 @@
+//! A user of the command line, with directories and local clusters that belong to one test.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::Context as _;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::command::{Ended, isolated};
+use crate::{HANG, PATIENCE, holdfast, without_elections};
+
+/// Runs commands in an empty directory, with `holdfast` on the path. Dropping it deletes its local clusters.
+#[derive(Debug)]
+pub struct User {
+    home: TempDir,
+    path: String,
+    /// More variables for its commands. At first they set the timers of [`without_elections`].
+    pub env: Vec<(String, String)>,
+}
+
+impl User {
+    /// Creates the directories.
+    pub fn new() -> anyhow::Result<User> {
+        let home = tempfile::Builder::new().prefix("holdfast-user-").tempdir()?;
+        let bin = home.path().join("bin");
+        std::fs::create_dir(home.path().join("work"))?;
+        std::fs::create_dir(&bin)?;
+        std::os::unix::fs::symlink(holdfast()?.canonicalize()?, bin.join("holdfast"))?;
+        let path = format!("{}:{}", bin.display(), std::env::var("PATH")?);
+        Ok(User { home, path, env: without_elections() })
+    }
+
+    /// The directory that has a directory for each local cluster.
+    pub fn local_clusters(&self) -> PathBuf {
+        self.home.path().join("state/holdfast/local")
+    }
+
+    /// A command with the directory and the variables of this user.
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let (mut command, home) = (isolated(program), self.home.path());
+        command.current_dir(home.join("work")).env("PATH", &self.path).envs([PATIENCE]);
+        command.env("XDG_STATE_HOME", home.join("state")).env("XDG_DATA_HOME", home.join("data"));
+        command.envs(self.env.clone());
+        command
+    }
+
+    /// Runs `holdfast` with these words. Blocks.
+    pub fn run(&self, line: &str) -> anyhow::Result<Ended> {
+        Ended::of(self.command(holdfast()?).args(line.split(' ')), HANG)
+    }
+
+    /// The output of a command that must succeed.
+    pub fn ok(&self, line: &str) -> anyhow::Result<String> {
+        self.run(line)?.ok().with_context(|| line.to_owned())
+    }
+
+    /// As [`User::ok`], with `-o json`.
+    pub fn json(&self, line: &str) -> anyhow::Result<Value> {
+        Ok(serde_json::from_str(&self.ok(&format!("{line} -o json"))?)?)
+    }
+}
+
+impl Drop for User {
+    fn drop(&mut self) {
+        for cluster in std::fs::read_dir(self.local_clusters()).into_iter().flatten().flatten() {
+            // A failed test has reported its cause; only the processes matter here.
+            let _ = self.run(&format!("down --purge --name {}", cluster.file_name().display()));
+        }
+    }
+}

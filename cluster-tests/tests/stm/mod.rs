@@ -1,0 +1,10 @@
+//! Variables and transactions on real clusters. // T1 to T5
+//!
+//! `machine/tests/scripts/stm` tests what a commit compares and writes, `client/tests/it/commits.rs` the outcomes
+//! that a client reports, and `transcripts/node/stm.txt` the command line and watches.
+
+mod conflicts;
+mod lossy;
+mod lossy_calls;
+mod transactions;
+mod wire;
