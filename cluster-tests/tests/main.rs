@@ -1,4 +1,4 @@
-//! All tests against clusters of real processes, in one binary; one file a property.
+//! All tests against clusters of real processes, in one binary, with one file per property.
 
 mod acts;
 mod backup;
@@ -35,6 +35,7 @@ mod history;
 mod http_api;
 mod hung_disk;
 mod identity;
+mod imports;
 mod late_copies;
 mod leases;
 mod listing;

@@ -2,7 +2,6 @@
 
 mod claim_limits;
 mod creator_limits;
-mod imports;
 mod lock_limits;
 mod released;
 mod replay;

@@ -1,0 +1,219 @@
+//! No import runs up between the rooms of a crate, and at most three files import each other in a circle.
+//!
+//! A room is a top-level module. The crate's root lists them in a numbered list, the highest first:
+//! ``//! 2. `grpc`, `web`: what they are for``. A room may import only the rooms of later lines.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+const CIRCLE_MAX: usize = 3;
+/// Imports that do not count: the crate, the importing module, the start of the imported path, and why.
+const EXCEPTIONS: &[(&str, &str, &str, &str)] = &[];
+
+/// A path of modules and items. Those of modules begin with `crate`.
+type Name = Vec<String>;
+
+/// The paths that one file names, outside its tests.
+#[derive(Default)]
+struct Source {
+    paths: Vec<Name>,
+    /// What its `use` lines bring into scope.
+    aliases: BTreeMap<String, Name>,
+}
+
+struct Crate {
+    levels: BTreeMap<String, usize>,
+    files: BTreeMap<Name, Source>,
+}
+
+impl Source {
+    fn parse(text: &str) -> Source {
+        let is_code = |line: &&str| !line.trim_start().starts_with("//");
+        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {")).filter(is_code);
+        let code = lines.collect::<Vec<_>>().join("\n").replace("::", "§");
+        let spaced = code.chars().flat_map(|c| match c.is_alphanumeric() || c == '_' {
+            true => vec![c],
+            false => vec![' ', c, ' '],
+        });
+        let spaced: String = spaced.collect();
+        let tokens: Vec<_> = spaced.split_whitespace().collect();
+        let (mut source, mut at) = (Source::default(), 0);
+        while at < tokens.len() {
+            let is_use = tokens[at] == "use";
+            let is_export = is_use && at > 0 && ["pub", ")"].contains(&tokens[at - 1]);
+            at += usize::from(is_use);
+            for (alias, path) in tree(&tokens, &mut at, Vec::new()) {
+                if is_use {
+                    source.aliases.insert(alias, path.clone());
+                }
+                // A re-export counts for the file that uses it.
+                if !is_export && path.len() > 1 {
+                    source.paths.push(path);
+                }
+            }
+        }
+        source
+    }
+}
+
+/// Reads a path or a tree of paths, each with the name that it brings into scope.
+fn tree(tokens: &[&str], at: &mut usize, mut path: Name) -> Vec<(String, Name)> {
+    let token = |at: usize| tokens.get(at).copied().unwrap_or("}");
+    if token(*at) == "{" && !path.is_empty() {
+        let mut found = Vec::new();
+        *at += 1;
+        while token(*at) != "}" {
+            found.extend(tree(tokens, at, path.clone()));
+            *at += usize::from(token(*at) == ",");
+        }
+        return found;
+    }
+    if token(*at) != "self" || path.is_empty() {
+        path.push(token(*at).to_owned());
+    }
+    *at += 1;
+    let alias = match token(*at) {
+        "§" => {
+            *at += 1;
+            return tree(tokens, at, path);
+        }
+        "as" => {
+            *at += 2;
+            token(*at - 1)
+        }
+        _ => &path[path.len() - 1],
+    };
+    vec![(alias.to_owned(), path)]
+}
+
+impl Crate {
+    fn read(name: &str, root: &str) -> std::io::Result<Crate> {
+        let dir = Path::new("..").join(name).join("src");
+        let text = std::fs::read_to_string(dir.join(root))?;
+        let mut levels = BTreeMap::new();
+        for line in text.lines().filter_map(|line| line.strip_prefix("//! ")) {
+            let Some((Ok(level), rest)) = line.split_once(". ").map(|(n, rest)| (n.parse(), rest))
+            else {
+                continue;
+            };
+            let rooms = rest.split(':').next().unwrap_or(rest).split('`').skip(1).step_by(2);
+            levels.extend(rooms.map(|room| (room.to_owned(), level)));
+        }
+        let mut found = Crate { levels, files: BTreeMap::new() };
+        found.add(&dir, &["crate".to_owned()])?;
+        Ok(found)
+    }
+
+    fn add(&mut self, dir: &Path, parent: &[String]) -> std::io::Result<()> {
+        for entry in std::fs::read_dir(dir)? {
+            let path = entry?.path();
+            let module = match &*path.file_stem().unwrap_or_default().to_string_lossy() {
+                "tests" | "testing" => continue,
+                "mod" | "lib" | "main" => parent.to_vec(),
+                stem => [parent, &[stem.to_owned()]].concat(),
+            };
+            if path.is_dir() {
+                self.add(&path, &module)?;
+            } else if path.extension().is_some_and(|it| it == "rs") {
+                self.files.insert(module, Source::parse(&std::fs::read_to_string(path)?));
+            }
+        }
+        Ok(())
+    }
+
+    /// The module that defines what `path` names in `module`. For another crate's path, the last module on the way.
+    fn resolve(&self, module: &[String], path: &[String]) -> Name {
+        let Some((first, rest)) = path.split_first() else { return module.to_vec() };
+        let child = [module, &path[..1]].concat();
+        let alias = self.files.get(module).and_then(|source| source.aliases.get(first));
+        match (first.as_str(), alias) {
+            ("crate", _) => self.resolve(&module[..1], rest),
+            ("super", _) => self.resolve(&module[..module.len() - 1], rest),
+            ("self", _) => self.resolve(module, rest),
+            _ if self.files.contains_key(&child) => self.resolve(&child, rest),
+            (_, Some(alias)) if alias[0] != *first => self.resolve(module, &[alias, rest].concat()),
+            _ => module.to_vec(),
+        }
+    }
+
+    /// The other modules that each module imports.
+    fn imports(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let of_file = |(module, source): (&Name, &Source)| {
+            let targets = source.paths.iter().map(|path| self.resolve(module, path));
+            let others = targets.filter(|target| target != module).map(|target| target.join("::"));
+            (module.join("::"), others.collect())
+        };
+        self.files.iter().map(of_file).collect()
+    }
+
+    /// The root is above all rooms. `None` for a room that is not listed.
+    fn level(&self, module: &str) -> Option<(usize, &str)> {
+        let Some(room) = module.split("::").nth(1) else { return Some((0, "")) };
+        self.levels.get_key_value(room).map(|(room, level)| (*level, room.as_str()))
+    }
+}
+
+fn faults(name: &str, root: &str) -> std::io::Result<BTreeSet<String>> {
+    let found = Crate::read(name, root)?;
+    let (mut imports, mut faults) = (found.imports(), BTreeSet::new());
+    assert!(imports.values().flatten().count() > imports.len(), "the imports were not understood");
+    for (_, from, to, _) in EXCEPTIONS.iter().filter(|exception| exception.0 == name) {
+        let targets = imports.entry((*from).to_owned()).or_default();
+        if targets.extract_if(.., |target| target.starts_with(to)).count() == 0 {
+            faults.insert(format!("the exception for {from} -> {to} is not needed"));
+        }
+    }
+    for (module, targets) in &imports {
+        let Some(own) = found.level(module) else {
+            faults.insert(format!("{root} does not list the room of {module}"));
+            continue;
+        };
+        let is_up = |to: &&String| found.level(to).is_some_and(|to| to != own && to.0 <= own.0);
+        faults.extend(targets.iter().filter(is_up).map(|to| format!("{module} -> {to} runs up")));
+    }
+    let mut reached = imports.clone();
+    for through in imports.keys() {
+        let further = reached[through].clone();
+        for known in reached.values_mut().filter(|known| known.contains(through)) {
+            known.extend(further.iter().cloned());
+        }
+    }
+    for (module, others) in &reached {
+        let circle: Vec<_> = others.iter().filter(|it| reached[*it].contains(module)).collect();
+        if circle.len() > CIRCLE_MAX {
+            let arrows = circle.iter().map(|from| {
+                let targets: Vec<_> =
+                    imports[*from].iter().filter(|to| circle.contains(to)).collect();
+                format!("\n    {from} -> {targets:?}")
+            });
+            faults.insert(format!("a circle of {}:{}", circle.len(), arrows.collect::<String>()));
+        }
+    }
+    Ok(faults)
+}
+
+fn check(name: &str, root: &str) -> std::io::Result<()> {
+    let faults = Vec::from_iter(faults(name, root)?);
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    Ok(())
+}
+
+#[test]
+fn machine() -> std::io::Result<()> {
+    check("machine", "lib.rs")
+}
+
+#[test]
+fn node() -> std::io::Result<()> {
+    check("node", "lib.rs")
+}
+
+#[test]
+fn client() -> std::io::Result<()> {
+    check("client", "lib.rs")
+}
+
+#[test]
+fn cli() -> std::io::Result<()> {
+    check("cli", "main.rs")
+}
