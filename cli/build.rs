@@ -1,6 +1,6 @@
-//! Tells `holdfast version` the commit that it is built from.
+//! Embeds the git commit for `holdfast version`.
 //!
-//! A build outside a git checkout can name the commit in `HOLDFAST_COMMIT`. Otherwise it has none.
+//! A build outside a git checkout can set the commit in `HOLDFAST_COMMIT`. Otherwise no commit is recorded.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,7 +18,7 @@ fn main() {
     let branch = git(&["symbolic-ref", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         let path = git(&["rev-parse", "--git-path", name]);
-        // Cargo would build again each time for a file that is missing.
+        // Cargo would rebuild every time if a watched file were missing.
         if let Some(path) = path.filter(|path| Path::new(path).exists()) {
             println!("cargo::rerun-if-changed={path}");
         }

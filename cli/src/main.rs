@@ -60,8 +60,8 @@ fn main() -> ExitCode {
     ExitCode::from(exit.number())
 }
 
-/// What these commands write is for their user only: it has all data, and the CA's key. sled creates its files by
-/// itself, so only the umask reaches them. Other commands keep the caller's, for exports and the programs they run.
+/// Restricts the umask for commands whose files hold all data and the CA's key. sled creates its own files, so only the
+/// umask affects them. Other commands keep the caller's umask, for exports and for the programs they run.
 fn keep_data_private(command: &Command) {
     use Command::{Backup, Form, Join, Recover, Restore, Serve};
     if matches!(command, Serve(_) | Join(_) | Form(_) | Backup(_) | Restore(_) | Recover(_)) {
@@ -69,17 +69,18 @@ fn keep_data_private(command: &Command) {
     }
 }
 
-/// While SIGCHLD is ignored, which a caller can pass on, the kernel discards the exit codes of children (wait(2)).
+/// Stops ignoring SIGCHLD, which can be inherited from the caller. While it is ignored, the kernel discards the exit
+/// codes of children (wait(2)).
 fn keep_exit_codes() {
     signal_hook::flag::register(signal_hook::consts::SIGCHLD, std::sync::Arc::default())
         .expect("SIGCHLD can be caught");
 }
 
-/// A panic is a bug of ours, is said to be one, and ends the process with exit code 70.
+/// Reports a panic as a bug in Holdfast, and exits with code 70.
 fn end_on_panic(output: Output) {
     panic::set_hook(Box::new(move |found| {
         if holdfast_node::store::is_panic_expected() {
-            // The store reports it as damage.
+            // The store reports this panic as damage.
             return;
         }
         let place = found.location().map(ToString::to_string).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Two clerks move money between two accounts, each by another way; what there is in all stays the same.
-//! It needs a cluster at these endpoints: `holdfast up`.
+//! Two clerks move money between two accounts, each with a different API. The total stays the same.
+//! Needs a cluster at these endpoints: run `holdfast up`.
 
 #![expect(clippy::print_stdout, reason = "it shows what came of it")]
 
@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The function runs again whenever somebody else came between.
+/// Transfers with a function, which is retried after each conflict.
 async fn by_function(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn Error>> {
     for _ in 0..TRANSFERS {
         store
@@ -47,7 +47,7 @@ async fn by_function(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn 
     Ok(())
 }
 
-/// The same by hand: copies are taken, worked on and committed.
+/// The same transfer by hand: takes copies, changes them and commits them.
 async fn by_copies(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn Error>> {
     for _ in 0..TRANSFERS {
         'anew: loop {
@@ -60,11 +60,11 @@ async fn by_copies(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn Er
             loop {
                 match accounts.commit().await {
                     Ok(_) => break 'anew,
-                    // Somebody else came between: these copies are of no use any more.
+                    // Another client wrote first, so these copies are stale.
                     Err(CommitError::ConcurrentUpdate(_)) => break,
                     // Nothing was written.
                     Err(CommitError::BusyRetry { .. }) => {}
-                    // Committing again settles it; it is applied once at most.
+                    // Committing again resolves the outcome. The commit is applied at most once.
                     Err(CommitError::CommitUncertain { .. }) => {}
                     Err(CommitError::Refused(error)) => return Err(error.into()),
                 }

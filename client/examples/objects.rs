@@ -1,4 +1,4 @@
-//! The Rust of README.md about objects, as a program; as in `readme.rs`.
+//! The object example from README.md, as a program. See `readme.rs`.
 
 #![expect(clippy::print_stdout, reason = "it shows what came of it")]
 

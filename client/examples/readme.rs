@@ -1,5 +1,5 @@
-//! The Rust of README.md as a program, so that it compiles; a test of the cluster sees to it that both are the
-//! same. It needs a cluster at these endpoints: `holdfast up`.
+//! The Rust example from README.md, as a program so that it is compiled. A cluster test checks that the two match.
+//! Needs a cluster at these endpoints: run `holdfast up`.
 
 #![expect(clippy::print_stdout, reason = "it shows what came of it")]
 

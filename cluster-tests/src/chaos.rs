@@ -1,4 +1,4 @@
-//! Kills the leader again and again.
+//! Kills the leader repeatedly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::{Cluster, HANG, scale, wait_for};
 /// One kill of a leader.
 #[derive(Debug, Clone, Copy)]
 pub struct Kill {
-    /// Which node it was.
+    /// The killed node.
     pub node: usize,
     /// When the signal was sent.
     pub at: Instant,
@@ -28,15 +28,14 @@ impl Kill {
         self.recovered - self.at
     }
 
-    /// Whether something that ran from `began` to `ended` ran during the outage.
+    /// Whether the interval from `began` to `ended` overlaps the outage.
     #[must_use]
     pub fn overlaps(&self, began: Instant, ended: Instant) -> bool {
         began < self.recovered && ended > self.at
     }
 }
 
-/// A task that kills the leader of a cluster with SIGKILL every so often and starts it again a
-/// little later.
+/// A task that periodically kills a cluster's leader with SIGKILL, and restarts it shortly afterwards.
 #[derive(Debug)]
 pub struct Chaos {
     kills: watch::Receiver<Vec<Kill>>,
@@ -45,7 +44,7 @@ pub struct Chaos {
 }
 
 impl Chaos {
-    /// Begins with the first kill after `every`; each node is down for `down`.
+    /// Starts the task. The first kill comes after `every`, and each killed node stays down for `down`.
     #[must_use]
     pub fn start(cluster: Arc<Cluster>, every: Duration, down: Duration) -> Chaos {
         let (noted, kills) = watch::channel(Vec::new());
@@ -60,22 +59,22 @@ impl Chaos {
         self.kills.borrow().clone()
     }
 
-    /// Whether it goes on; it ends early only on an error, which [`Chaos::stop`] returns.
+    /// Whether the task is still running. It ends early only on an error, which [`Chaos::stop`] returns.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.task.is_finished()
     }
 
-    /// Waits until the cluster has recovered from so many kills, or the task has failed.
+    /// Waits until the cluster has recovered from this many kills, or the task has failed.
     pub async fn wait_for_kills(&self, count: usize) -> anyhow::Result<()> {
         let is_over = async || (self.kills().len() >= count || !self.is_running()).then_some(());
         wait_for("enough kills", scale(5 * HANG, HANG), is_over).await
     }
 
-    /// Ends it, with all nodes started again, and returns the kills.
+    /// Stops the task with all nodes restarted, and returns the kills.
     ///
     /// # Errors
-    /// What went wrong meanwhile.
+    /// Any error that the task encountered.
     pub async fn stop(self) -> anyhow::Result<Vec<Kill>> {
         self.stop.send_replace(true);
         self.task.await.context("the chaos task")??;

@@ -1,4 +1,4 @@
-//! A caller of an exclusive create in a process of its own (`src/bin/creator.rs`).
+//! Controls a process that runs an exclusive create (`src/bin/creator.rs`).
 
 use std::process::Command;
 use std::time::Duration;
@@ -16,10 +16,10 @@ pub struct CreatorProcess {
 }
 
 impl CreatorProcess {
-    /// Starts one. A stubborn one goes on when it has lost its right.
+    /// Starts a creator. A stubborn one continues after it has lost its right.
     ///
     /// # Errors
-    /// If it has not been built.
+    /// If the program has not been built.
     pub fn start(
         endpoints: &[String],
         object: i64,
@@ -34,10 +34,10 @@ impl CreatorProcess {
         Ok(CreatorProcess { child: Child::start(&mut command)? })
     }
 
-    /// The rest of the next line, which must begin so.
+    /// Reads the next line, which must start with `beginning`, and returns the rest.
     ///
     /// # Errors
-    /// If it says something else, ends, or says nothing for [`HANG`](crate::HANG).
+    /// If the process prints something else, exits, or prints nothing for [`HANG`](crate::HANG).
     pub async fn says(&mut self, beginning: &str) -> anyhow::Result<String> {
         let said = tokio::time::timeout(crate::HANG, self.child.lines.recv()).await;
         let line = said.with_context(|| format!("it never said {beginning:?}"))?;
@@ -48,15 +48,15 @@ impl CreatorProcess {
         }
     }
 
-    /// Lets its callback go on.
+    /// Lets its callback continue.
     ///
     /// # Errors
-    /// If it is gone.
+    /// If it has exited.
     pub fn go_on(&mut self) -> anyhow::Result<()> {
         self.child.tell("go")
     }
 
-    /// SIGKILL; returns when it is gone, and says what it had still said.
+    /// Sends SIGKILL, waits for the exit, and returns the unread output.
     pub async fn kill(&mut self) -> Vec<String> {
         self.child.kill_and_hear().await
     }
@@ -77,10 +77,10 @@ impl CreatorProcess {
         self.child.signal(Signal::CONT)
     }
 
-    /// Whether it has said nothing that was not asked for.
+    /// Checks that it has printed nothing unexpected.
     ///
     /// # Errors
-    /// If it has.
+    /// If there is unread output.
     pub fn is_silent(&mut self) -> anyhow::Result<()> {
         let said = self.child.lines.try_recv();
         ensure!(said.is_err(), "it said {said:?}");

@@ -7,10 +7,10 @@ use std::process::Command;
 
 use anyhow::ensure;
 
-/// What the files below a directory take on disk, in bytes; they may come and go meanwhile.
+/// The disk usage of the files below a directory, in bytes. Files may be created or deleted meanwhile.
 ///
 /// # Errors
-/// If the file system refuses to tell.
+/// If the file system returns an error.
 pub fn bytes_below(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir)? {

@@ -1,20 +1,21 @@
-//! When the nodes of a test elect a leader.
+//! Election timers for test nodes.
 
 use crate::scale::is_timed;
 
-/// The environment of nodes that start no election by themselves, however loaded the machine is.
+/// The environment for nodes that never start an election by themselves, however loaded the machine is.
 ///
-/// Leadership still moves when a test moves it or stops the leader with SIGTERM. A timed run has a machine to
-/// itself, so it keeps the production timeouts, and shows that they cause no election either.
+/// Leadership still moves when a test moves it or stops the leader with SIGTERM. A timed run has a machine to itself,
+/// so it keeps the production timeouts, and shows that they cause no election either.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
     timers("20000", "21000")
 }
 
-/// The environment of nodes that notice a lost leader within seconds, and do not take a starved one for lost.
+/// The environment for nodes that notice a lost leader within seconds, but do not mistake a CPU-starved leader for a
+/// lost one.
 ///
-/// With the production timeouts, starved nodes that are not optimised can replace their leader faster than they
-/// commit a write. A timed run keeps the production timeouts.
+/// With the production timeouts, starved debug builds can replace their leader faster than they commit a write. A timed
+/// run keeps the production timeouts.
 #[must_use]
 pub fn slow_elections() -> Vec<(String, String)> {
     timers("1500", "2000")

@@ -1,5 +1,5 @@
-//! Random faults from a seed: nodes killed, paused, cut off, unable to speak or to hear, to each
-//! other or to clients.
+//! Random faults from a seed: nodes are killed, paused, or cut off in one or both directions from each other or from
+//! clients.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,22 +13,21 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::proxy::{Flow, Proxy};
 
-/// How long a fault lasts: from less than an election takes to more than connections stay open
-/// without a sign of life.
+/// How long a fault lasts: from less than an election to longer than a silent connection stays open.
 const LASTS_MS: std::ops::Range<u64> = 200..4000;
-/// How long all is well between two faults: at times too short for an election.
+/// The pause between two faults, which is sometimes too short for an election.
 const PAUSE_MS: std::ops::Range<u64> = 100..1500;
-/// A second fault begins before the first has ended in one of so many cases.
+/// One fault in this many overlaps with a second fault.
 const SECOND_IN: u32 = 3;
-/// The leader is chosen in one of so many cases, else any node.
+/// One fault in this many targets the leader. The others target any node.
 const LEADER_IN: u32 = 2;
 
-/// What is done to a node.
+/// The kinds of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
-    /// SIGKILL; started again at the end.
+    /// SIGKILL, and a restart when the fault ends.
     Kill,
-    /// SIGSTOP; SIGCONT at the end.
+    /// SIGSTOP, and SIGCONT when the fault ends.
     Pause,
     /// Nothing passes between it and the other nodes.
     CutOff,
@@ -36,9 +35,9 @@ enum Kind {
     Mute,
     /// Nothing that the other nodes send reaches it.
     Deaf,
-    /// What clients send to it comes late, at the end: after they have sent it elsewhere too.
+    /// Client requests to it are held until the fault ends, after the clients have retried elsewhere.
     LateCalls,
-    /// What it answers to clients comes late.
+    /// Its answers to clients are delayed.
     LateAnswers,
 }
 
@@ -52,12 +51,12 @@ const KINDS: [Kind; 7] = [
     Kind::LateAnswers,
 ];
 
-/// Brings faults about, in an order that the seed decides. Which node leads, and so which one is
-/// hit, and how calls and faults meet, is left to chance: the same seed gives a similar run.
+/// Injects faults in an order that the seed determines. The same seed gives a similar but not identical run, because
+/// the leader and the timing of calls vary.
 #[derive(Debug)]
 pub struct Faults {
     cluster: Arc<Cluster>,
-    /// Between the clients and each node.
+    /// One proxy between the clients and each node.
     proxies: Vec<Proxy>,
     random: SmallRng,
     counts: BTreeMap<Kind, usize>,
@@ -79,17 +78,16 @@ impl Faults {
         Ok(Faults { cluster, proxies, random, counts: BTreeMap::new(), overlaps: 0 })
     }
 
-    /// Where clients have to go to meet faults, in order of the nodes.
+    /// The endpoints that clients must use to be affected by faults, in node order.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.proxies.iter().map(Proxy::address).collect()
     }
 
-    /// One fault after the other, two at a time now and then, for about this long. Returns when
-    /// all has been mended.
+    /// Injects faults for about `span`, occasionally two at a time. Returns when all are healed.
     ///
     /// # Errors
-    /// If a node ended by itself or cannot be started.
+    /// If a node exited unexpectedly or cannot be started.
     pub async fn go_on_for(&mut self, span: Duration) -> anyhow::Result<()> {
         let end = Instant::now() + span;
         while Instant::now() < end {
@@ -111,7 +109,7 @@ impl Faults {
         Ok(())
     }
 
-    /// Hits a node, but not the one that is hit already.
+    /// Starts a fault on a node other than the one that already has one.
     async fn begin(&mut self, besides: Option<(Kind, usize)>) -> anyhow::Result<(Kind, usize)> {
         let kind = KINDS[self.random.random_range(0..KINDS.len())];
         let any = self.random.random_range(0..self.cluster.size());
@@ -139,7 +137,7 @@ impl Faults {
         match kind {
             Kind::Kill => self.cluster.start_node(node),
             Kind::Pause => self.cluster.resume(node),
-            // Of two cuts the second is mended with the first.
+            // Healing one cut also heals an overlapping one.
             Kind::CutOff | Kind::Mute | Kind::Deaf => {
                 self.cluster.heal();
                 Ok(())

@@ -1,4 +1,4 @@
-//! What a probe or a scraper does: one HTTP/1.1 request on a connection of its own.
+//! A minimal HTTP client, like a probe or scraper: one HTTP/1.1 request per connection.
 
 use anyhow::Context as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -11,7 +11,7 @@ pub struct Page {
     pub status: u16,
     /// The header `content-type`.
     pub kind: String,
-    /// What follows the headers.
+    /// The response body.
     pub body: String,
 }
 
@@ -23,7 +23,7 @@ pub async fn ask(endpoint: &str, method: &str, path: &str) -> anyhow::Result<Pag
     ask_in("HTTP/1.1", endpoint, method, path).await
 }
 
-/// As [`get`] in HTTP/1.0, for servers that otherwise keep the connection and send chunks.
+/// As [`get`], but with HTTP/1.0, for servers that would otherwise keep the connection open and send chunks.
 pub(crate) async fn get_whole(endpoint: &str, path: &str) -> anyhow::Result<Page> {
     ask_in("HTTP/1.0", endpoint, "GET", path).await
 }

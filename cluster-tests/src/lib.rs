@@ -1,34 +1,35 @@
-//! Harness for tests against real clusters: real `holdfast serve` processes on loopback, driven
-//! through the Rust client, with processes killed and connections cut under them.
+//! A harness for testing real clusters. It runs `holdfast serve` processes on loopback, drives them through the Rust
+//! client, and kills processes and cuts connections.
 //!
 //! # The model
-//! [`Cluster`] is some nodes, each a child process with a data directory, two ports and a log file.
-//! [`Chaos`] kills its leader again and again. [`Proxy`] stands between a client and a node and
-//! stalls, delays or cuts what passes; the [`Network`] stands between the nodes and cuts, stalls and
-//! delays by who sends to whom. [`StandIn`] is a master in a process of its own, which can be
-//! killed and frozen, [`CreatorProcess`] one that creates a value, and [`mod@saver`] one that saves trees of
-//! objects. [`machines`] have addresses of their own, for what goes wrong between machines.
-//! [`Faults`] does such things to nodes at random, from a seed, while a [`Recorder`] notes what clients
-//! are told. [`Prometheus`] scrapes nodes and evaluates the alert rules. [`scale`] and [`bound`] say how much of each a test does, and [`report`] notes the figures
-//! that came out.
+//! - [`Cluster`] runs nodes, each a child process with a data directory, two ports and a log file.
+//! - [`Chaos`] kills the leader repeatedly.
+//! - [`Proxy`] stalls, delays or cuts traffic between a client and a node. The [`Network`] does the same between nodes,
+//!   for each direction separately.
+//! - [`StandIn`] is a master in a separate process, which can be killed and frozen. [`CreatorProcess`] creates a value
+//!   in such a process, and [`mod@saver`] saves trees of objects.
+//! - [`machines`] have their own addresses, for faults between machines.
+//! - [`Faults`] injects random faults from a seed, while a [`Recorder`] records the clients' answers.
+//! - [`Prometheus`] scrapes nodes and evaluates the alert rules.
+//! - [`scale`] and [`bound`] set a test's counts and time limits, and [`report`] records its figures.
 //!
 //! # Invariants
-//! - Processes are only ever ended by the handle of the child that this process started; dropping a
-//!   [`Cluster`] or a [`StandIn`] ends its children and waits for them. Those of [`machines`] are also
-//!   noted by pid and start time, and ended by the next run if a test was killed.
-//! - A node keeps its ports over restarts, and no two tests get the same ones ([`ports`]).
-//! - A cluster elects no leader by itself, unless its test asks for that ([`Options::elections`]).
-//! - Every wait has a bound, and says what it waited for when that has passed ([`wait_for`]).
-//! - A [`Cluster`] that is dropped without [`Cluster::finish`] belongs to a test that failed: it
-//!   prints the ends of its nodes' logs.
+//! - Processes are killed only through their child handle. Dropping a [`Cluster`] or a [`StandIn`] kills its children
+//!   and waits for them. The processes of [`machines`] are also recorded by pid and start time, so the next run can
+//!   kill them if a test was killed.
+//! - A node keeps its ports across restarts, and no two tests get the same ports ([`ports`]).
+//! - A cluster never elects a leader by itself, unless its test asks for that ([`Options::elections`]).
+//! - Every wait has a timeout, whose error says what was awaited ([`wait_for`]).
+//! - A [`Cluster`] that is dropped without [`Cluster::finish`] belongs to a failed test, and prints the tails of its
+//!   nodes' logs.
 //!
 //! # Environment
-//! - `HOLDFAST_BIN`: the program to test; by default `holdfast` in the directory of the build.
+//! - `HOLDFAST_BIN`: the program to test. The default is `holdfast` in the build directory.
 //! - `HOLDFAST_SCALE`: `timed` for the promised time bounds, `full` for those and the full counts.
 //! - `HOLDFAST_SKIPS`: a file to which [`skip()`] appends. Under `CI=true` a skip is a failure.
 //! - `HOLDFAST_FIGURES`: a file to which [`report`] appends.
-//! - `HOLDFAST_SEED`: a number that chooses the same faults and calls again.
-//! - `HOLDFAST_KEEP=1`: data directories and logs of a failed test are kept.
+//! - `HOLDFAST_SEED`: a number that reproduces the same faults and calls.
+//! - `HOLDFAST_KEEP=1`: keeps the data directories and logs of a failed test.
 
 mod chaos;
 mod child;

@@ -1,17 +1,16 @@
-//! A file system of our own that the power can be cut from: ext4 or XFS in a file, loop-mounted.
+//! A loop-mounted ext4 or XFS file system whose power a test can cut.
 //!
-//! A cut is the file system's shutdown ioctl without a log flush: from that moment nothing that was
-//! not synced reaches the file behind the mount, and every later write or sync fails. What a mount
-//! finds afterwards is what a machine would find on its disk after a power cut (the kernel's own
-//! tests of crash durability, xfstests, cut the power in the same way).
+//! A cut is the file system's shutdown ioctl without a log flush. From then on, no unsynced data reaches the backing
+//! file, and every write or sync fails. The next mount finds what a machine would find after a power cut. The kernel's
+//! xfstests cut the power in the same way.
 //!
 //! Invariants:
-//! - never on tmpfs, whose files are not written anywhere;
-//! - mounts and loop devices go with the value, also when a test fails; what a killed test process
-//!   left behind goes when the next file system is made.
+//! - The backing file is never on tmpfs, which writes nothing to a disk.
+//! - Dropping the value removes its mounts and loop devices, also when a test fails. Creating a file system removes the
+//!   leftovers of killed test processes.
 //!
-//! It needs root and a kernel that lets it mount; [`usable`] says what is missing. It leaves
-//! out torn sectors and disks that lie about their caches.
+//! It needs root and a kernel that allows mounts; [`usable`] says what is missing. It does not simulate torn sectors,
+//! or disks that lie about their caches.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -37,18 +36,17 @@ const PREFIX: &str = "loopfs-";
 /// Where an [`Overlay`] is mounted, beside its upper layer.
 const OVERLAY: &str = "overlay";
 
-/// How many files fit on a file system unless told otherwise: more than large values take in any test.
+/// The default number of inodes: more than the large values of any test need.
 const INODES: u32 = 32_768;
 
-/// Shuts the file systems at the given mount points down: `_IOR('X', 125, u32)` with
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`, linux/fs/ext4/ext4.h; XFS has the same numbers.
-/// All in one process, so that they go within
-/// microseconds of each other. The tree has no `unsafe` code for an ioctl.
+/// Shuts down the file systems at the given mount points: `_IOR('X', 125, u32)` with `EXT4_GOING_FLAGS_NOLOGFLUSH`
+/// (linux/fs/ext4/ext4.h). XFS uses the same numbers. One process handles all, so that they stop within microseconds of
+/// each other. It is a script because the tree has no `unsafe` code for an ioctl.
 const SHUTDOWN_PYTHON: &str = "\
 import fcntl, os, struct, sys
 fds = [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]
 for fd in fds: fcntl.ioctl(fd, 0x8004587D, struct.pack('I', 2))";
-/// The same for machines with perl alone.
+/// The same script for machines that have only perl.
 const SHUTDOWN_PERL: &str = "\
 my @fs = map { open(my $f, '<', $_) or die \"open $_: $!\"; $f } @ARGV;
 foreach my $f (@fs) { my $flag = pack('I', 2); ioctl($f, 0x8004587D, $flag) or die \"ioctl: $!\" }";
@@ -56,7 +54,7 @@ foreach my $f (@fs) { my $flag = pack('I', 2); ioctl($f, 0x8004587D, $flag) or d
 /// A file system in a file, mounted as long as this value lives.
 #[derive(Debug)]
 pub struct LoopFs {
-    /// As mount(8) names it.
+    /// The file system type, as mount(8) names it.
     kind: &'static str,
     dir: PathBuf,
     is_mounted: bool,
@@ -87,8 +85,8 @@ pub fn cut(file_systems: &[LoopFs]) -> Result<()> {
     Ok(())
 }
 
-/// Takes all these file systems away and brings them back in the opposite order, so that each has
-/// the device number of another: what a boot finds that sees the disks in another order.
+/// Unmounts these file systems and remounts them in reverse order, so that their device numbers are swapped. This
+/// simulates a boot that detects the disks in a different order.
 ///
 /// # Errors
 /// As [`LoopFs::reboot`].
@@ -99,15 +97,15 @@ pub fn reboot_in_other_order(file_systems: &mut [LoopFs]) -> Result<()> {
     file_systems.iter_mut().rev().try_for_each(LoopFs::mount)
 }
 
-/// An overlay, mounted as long as this value lives: its upper layer is on a [`LoopFs`], its lower one
-/// is not, so that it gives directories new inode numbers at each mount.
+/// An overlay file system, mounted as long as this value lives. Only its upper layer is on a [`LoopFs`], so directories
+/// get new inode numbers at each mount.
 #[derive(Debug)]
 pub struct Overlay {
     path: PathBuf,
 }
 
 impl Overlay {
-    /// Mounts it, with all that was written to it on that file system before.
+    /// Mounts the overlay, keeping anything written to it earlier on that file system.
     ///
     /// # Errors
     /// If the system refuses.
@@ -153,13 +151,13 @@ impl LoopFs {
         LoopFs::create_for(base, bytes, INODES)
     }
 
-    /// As [`LoopFs::create`], for so many files.
+    /// As [`LoopFs::create`], with the given number of inodes.
     ///
     /// # Errors
-    /// As there.
+    /// As [`LoopFs::create`].
     pub fn create_for(base: &Path, bytes: u64, inodes: u32) -> Result<LoopFs> {
-        // Nothing is left to a kernel thread that would write to the image later; with a small journal
-        // and no more inodes than large values take, that takes no time.
+        // Initialise everything now, so that no kernel thread writes to the image later. With a small journal and few
+        // inodes, that is fast.
         let inodes = inodes.to_string();
         let args = ["-q", "-F", "-N", &inodes, "-J", "size=16", "-m", "0"];
         let args: Vec<&str> =
@@ -170,7 +168,7 @@ impl LoopFs {
     /// As [`LoopFs::create`], with XFS, which needs 300 MiB.
     ///
     /// # Errors
-    /// As there.
+    /// As [`LoopFs::create`].
     pub fn create_xfs(base: &Path, bytes: u64) -> Result<LoopFs> {
         LoopFs::make(base, bytes, "xfs", &["-q", "-f"])
     }
@@ -192,23 +190,23 @@ impl LoopFs {
         Ok(made)
     }
 
-    /// Keeps all that is on it, for [`LoopFs::put_back`]. No process may have a file open on it.
+    /// Saves a copy of the file system for [`LoopFs::put_back`]. No process may have a file open on it.
     ///
     /// # Errors
-    /// As [`LoopFs::reboot`], or if there is no room for a copy.
+    /// As [`LoopFs::reboot`], or if there is no space for a copy.
     pub fn keep(&mut self) -> Result<()> {
         self.unmount()?;
         copy(&self.image(), &self.kept())?;
         self.mount()
     }
 
-    /// Puts everything back to what was kept, as a snapshot of the whole disk does: no program can tell.
+    /// Restores the saved copy. Like restoring a disk snapshot, this is undetectable to programs.
     ///
     /// # Errors
     /// As [`LoopFs::keep`].
     pub fn put_back(&mut self) -> Result<()> {
         self.unmount()?;
-        // A new file: another mount namespace may keep the old one mounted.
+        // Use a new file, because another mount namespace may keep the old one mounted.
         std::fs::remove_file(self.image())?;
         copy(&self.kept(), &self.image())?;
         self.mount()
@@ -219,8 +217,7 @@ impl LoopFs {
         self.dir.join("mount")
     }
 
-    /// Takes the file system away and brings it back: what the next boot finds. No process may
-    /// have a file open on it.
+    /// Unmounts and remounts the file system, as after a reboot. No process may have a file open on it.
     ///
     /// # Errors
     /// If the mount point stays busy, or the image cannot be mounted again.
@@ -229,7 +226,7 @@ impl LoopFs {
         self.mount()
     }
 
-    /// From now on nothing on it can be changed.
+    /// Makes the file system read-only.
     ///
     /// # Errors
     /// If a file on it is open for writing.
@@ -238,8 +235,8 @@ impl LoopFs {
         run("mount", args.into_iter().chain([self.path()])).map(drop)
     }
 
-    /// Makes every write and sync on it wait, as a disk that hangs does, until the value is dropped. Drop
-    /// it before the cluster: a process that waits for its disk cannot be ended.
+    /// Blocks every write and sync, like a hung disk, until the result is dropped. Drop it before the cluster, because
+    /// a process blocked on its disk cannot be killed.
     ///
     /// # Errors
     /// If fsfreeze(8) is missing or the system refuses.
@@ -277,7 +274,7 @@ impl LoopFs {
     }
 }
 
-/// A file system on which nothing can be written.
+/// A frozen file system, on which writes block.
 #[derive(Debug)]
 pub struct Frozen {
     path: PathBuf,
@@ -297,7 +294,7 @@ impl Drop for LoopFs {
             eprintln!("{error:#}; detaching it instead");
             remove(&self.dir);
         } else {
-            // An empty directory that stays does no harm.
+            // A leftover empty directory is harmless.
             let _stays = fs::remove_dir_all(&self.dir);
         }
     }
@@ -331,7 +328,7 @@ fn trial(base: &Path) -> Result<()> {
     bail!("an unsynced file survived {TRIALS_MAX} cuts: the power was not cut")
 }
 
-/// Removes what processes that are gone have left below `base`.
+/// Removes the leftovers of dead processes below `base`.
 fn sweep(base: &Path) {
     let Ok(entries) = fs::read_dir(base) else { return };
     for entry in entries.flatten() {
@@ -351,8 +348,8 @@ fn remove(dir: &Path) {
     let _stays = fs::remove_dir_all(dir);
 }
 
-/// Detaches the copies of a mount that other mount namespaces hold, by removing the mount point and making it
-/// again. Such a copy keeps the file system alive, and the next mount would find its caches and not its disk.
+/// Detaches the copies of a mount in other mount namespaces, by removing and recreating the mount point. Such a copy
+/// keeps the file system alive, so the next mount would see its caches instead of its disk.
 fn forget_mounts(point: &Path) -> Result<()> {
     let renewed = fs::remove_dir(point).and_then(|()| fs::create_dir(point));
     renewed.with_context(|| format!("renew {}", point.display()))

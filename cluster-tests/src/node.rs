@@ -25,11 +25,11 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// One that is yet to be started: `holdfast` with these arguments and variables, writing what
-    /// it says to the end of `log`. It sees no `HOLDFAST_*` variable but those in `env`.
+    /// Prepares a `holdfast` process with these arguments and variables, without starting it. Its output is appended to
+    /// `log`. It sees only the `HOLDFAST_*` variables in `env`.
     ///
     /// # Errors
-    /// If there is no program.
+    /// If the program is missing.
     pub fn new(
         args: Vec<String>,
         env: Vec<(String, String)>,
@@ -52,10 +52,10 @@ impl NodeProcess {
         node.start().map(|()| node)
     }
 
-    /// Starts it, with these arguments behind the ones that it always has.
+    /// Starts it, with these arguments after its usual ones.
     ///
     /// # Errors
-    /// If it runs already, or cannot be started.
+    /// If it is already running, or cannot be started.
     pub fn start_with(&mut self, more_args: &[String]) -> anyhow::Result<()> {
         if self.child.is_some() {
             bail!("it runs already: {}", self.log.display());
@@ -90,31 +90,31 @@ impl NodeProcess {
         self.start_with(&[])
     }
 
-    /// Other arguments from its next start on.
+    /// Sets the arguments for future starts.
     pub fn set_args(&mut self, args: Vec<String>) {
         self.args = args;
     }
 
-    /// Another program from its next start on.
+    /// Sets the program for future starts.
     pub fn set_program(&mut self, program: PathBuf) {
         self.program = program;
     }
 
-    /// The hard limit of its file descriptors from its next start on.
+    /// Sets the hard limit on file descriptors for future starts.
     pub fn set_descriptors_max(&mut self, max: Option<u64>) {
         self.descriptors_max = max;
     }
 
-    /// Its process id; none while it does not run.
+    /// Its process id, or `None` if it is not running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Whether it was started and has not been seen to end.
+    /// Whether it was started and has not been seen to exit.
     ///
     /// # Errors
-    /// If it has ended by itself: with its status, and what it said last.
+    /// If it has exited unexpectedly, with its status and the end of its log.
     pub fn check(&mut self) -> anyhow::Result<bool> {
         let Some(child) = &mut self.child else { return Ok(false) };
         match child.try_wait()? {
@@ -126,10 +126,10 @@ impl NodeProcess {
         }
     }
 
-    /// Ends it at once (SIGKILL) and waits until it is gone. Nothing if it does not run.
+    /// Sends SIGKILL and waits for the exit. Does nothing if it is not running.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // An error says that it is gone already, which is what we want.
+            // An error means that it has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -141,14 +141,14 @@ impl NodeProcess {
     /// If it does not run.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let child = self.child.as_ref().context("it does not run")?;
-        // Our own child that has not been waited for, so the number is still its.
+        // The child has not been reaped, so its pid is still valid.
         kill_process(Pid::from_child(child), signal).context("send a signal")
     }
 
-    /// Waits until it has ended by itself; for after a SIGTERM.
+    /// Waits for it to exit after a SIGTERM.
     ///
     /// # Errors
-    /// If it has not ended within this time, or does not run.
+    /// If it has not exited within this time, or is not running.
     pub fn wait_end(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
         let child = self.child.as_mut().context("it does not run")?;
         let status = wait_end(child, within)
@@ -157,10 +157,10 @@ impl NodeProcess {
         Ok(status)
     }
 
-    /// Takes note of an end, if there was one; for polling after a SIGTERM.
+    /// Returns its exit status if it has exited. Use it to poll after a SIGTERM.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If it is not running.
     pub fn try_end(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let child = self.child.as_mut().context("it does not run")?;
         let status = child.try_wait()?;
@@ -170,13 +170,13 @@ impl NodeProcess {
         Ok(status)
     }
 
-    /// The file with all that it has said.
+    /// Its log file.
     #[must_use]
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// The last lines that it said.
+    /// The last lines of its log.
     #[must_use]
     pub fn tail(&self, lines: usize) -> String {
         tail(&self.log, lines).unwrap_or_else(|error| error.to_string())

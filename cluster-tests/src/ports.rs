@@ -1,8 +1,7 @@
-//! Ports that stay ours: free ones, from below the range that the kernel gives to outgoing
-//! connections, so that a node that is down for a moment finds its port free again.
+//! Reserves ports for tests. They lie below the kernel's ephemeral range, so that a restarted node finds its port free.
 //!
-//! A port is reserved among test processes by a lock on a file named after it, which the kernel
-//! drops when the process ends, however that happens.
+//! Test processes reserve a port by locking a file named after it. The kernel releases the lock when the process exits
+//! for any reason.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,8 +13,8 @@ use rustix::fs::{FlockOperation, flock};
 
 /// The first port that is tried.
 const FIRST: u16 = 2_000;
-/// The end of that range: below the default ports, and below those of `holdfast up --base-port 0`, which takes
-/// no locks.
+/// The end of the range. It is below the default ports, and below those of `holdfast up --base-port 0`, which takes no
+/// locks.
 const END: u16 = 7_400;
 
 /// A port that no other test uses while this lives.
@@ -32,23 +31,23 @@ impl Port {
         self.number
     }
 
-    /// It on loopback, as `host:port`.
+    /// Its loopback address, as `host:port`.
     #[must_use]
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.number)
     }
 }
 
-/// Reserves so many free ports.
+/// Reserves `count` free ports.
 ///
 /// # Errors
-/// If there are none, or the locks cannot be made.
+/// If too few are free, or the lock files cannot be created.
 pub fn reserve(count: usize) -> anyhow::Result<Vec<Port>> {
     let dir = std::env::temp_dir().join("holdfast-test-ports");
     std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     let end = ephemeral_min().clamp(FIRST + 1000, END);
     let span = u32::from(end - FIRST);
-    // Somewhere else for each process, so that ports just used elsewhere are left alone.
+    // Start at a different offset in each process, to avoid ports that were just used.
     let start = std::process::id().wrapping_mul(37) % span;
     let mut ports = Vec::with_capacity(count);
     for step in 0..span {
@@ -83,7 +82,7 @@ fn is_free(port: u16) -> bool {
     bound.is_ok()
 }
 
-/// Where the kernel's own choice of ports begins (ip(7), `ip_local_port_range`).
+/// The start of the kernel's ephemeral port range (ip(7), `ip_local_port_range`).
 fn ephemeral_min() -> u16 {
     std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
         .ok()

@@ -1,4 +1,4 @@
-//! Where the programs are that tests start.
+//! Locates the programs that tests start.
 
 use std::path::PathBuf;
 
@@ -43,7 +43,7 @@ pub fn stand_in() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-stand-in")
 }
 
-/// The caller of an exclusive create of this crate.
+/// This crate's exclusive-create program.
 ///
 /// # Errors
 /// If it has not been built.
@@ -51,7 +51,7 @@ pub fn creator() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-creator")
 }
 
-/// The saver of trees of this crate.
+/// This crate's tree-saving program.
 ///
 /// # Errors
 /// If it has not been built.
@@ -59,7 +59,7 @@ pub fn saver() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-saver")
 }
 
-/// Test executables are in `deps` of the directory where cargo puts programs.
+/// Finds a program built by cargo. Test executables are in the `deps` subdirectory of its directory.
 fn beside_the_tests(name: &str) -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("find our own program")?;
     let dirs = own.ancestors().skip(1).take(2);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::ports::{self, Port};
 use crate::{HANG, NodeProcess, http, wait_for};
 
-/// The interval of scrapes and of evaluations, and how long a condition must hold in place of each `for:`.
+/// The scrape and evaluation interval. It also replaces the duration of each `for:` in the rules.
 const EVERY: &str = "1s";
 
 /// A process that scrapes some nodes. Dropping it ends the process.
@@ -50,7 +50,7 @@ impl Prometheus {
         };
         let rules: String = std::fs::read_to_string(Self::rules())?.lines().map(shorten).collect();
         std::fs::write(dir.path().join("alerts.yml"), rules)?;
-        // JSON is YAML.
+        // JSON is valid YAML.
         let config = json!({
             "global": { "scrape_interval": EVERY, "evaluation_interval": EVERY },
             "rule_files": ["alerts.yml"],
@@ -62,7 +62,7 @@ impl Prometheus {
         Self::start_with(program, &path, endpoints.len()).await
     }
 
-    /// Starts the program with a configuration file, and waits until it has scraped so many nodes.
+    /// Starts the program with a configuration file, and waits until it has scraped the given number of nodes.
     ///
     /// # Errors
     /// As [`Prometheus::start`].
@@ -89,7 +89,7 @@ impl Prometheus {
         Ok(Prometheus { _process: process, port, _dir: dir })
     }
 
-    /// The alerts that fire, each as its name, followed by the node if it has the label `node`: `HoldfastMemberSilent n3`.
+    /// The firing alerts, each as its name followed by its `node` label, if any: `HoldfastMemberSilent n3`.
     ///
     /// # Errors
     /// If Prometheus does not answer.

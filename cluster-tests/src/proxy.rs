@@ -1,8 +1,8 @@
-//! A TCP proxy that misbehaves when told to.
+//! A TCP proxy that injects faults on command.
 //!
-//! It runs on a thread of its own, so that a busy test does not delay what it carries. Both
-//! directions are controlled apart. What it carries it carries as a practice cluster's network does
-//! ([`holdfast_network::relay`]), but for ever: what is held stays until it is let go.
+//! It runs on a dedicated thread, so that a busy test does not delay traffic. The two directions are controlled
+//! separately. It relays like a practice cluster's network ([`holdfast_network::relay`]), but without a timeout: bytes
+//! are held until they are released.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 use crate::ports::{self, Port};
 
-/// A proxy before one address. Dropping it closes all its connections.
+/// A proxy in front of one address. Dropping it closes all its connections.
 #[derive(Debug)]
 pub struct Proxy {
     port: Port,
@@ -37,7 +37,7 @@ struct Control {
     up: Flow,
     /// From the server to the client.
     down: Flow,
-    /// What clients send from now on is thrown away.
+    /// Whether further bytes from clients are discarded.
     deaf: bool,
     end: bool,
 }
@@ -50,8 +50,8 @@ struct Held {
 }
 
 impl Proxy {
-    /// Starts one in front of `target` (`host:port`), which need not listen yet; it passes
-    /// everything on.
+    /// Starts a proxy in front of `target` (`host:port`), which need not be listening yet. Initially all traffic
+    /// passes.
     ///
     /// # Errors
     /// If it cannot listen.
@@ -80,48 +80,47 @@ impl Proxy {
         self.port.address()
     }
 
-    /// Closes all connections, throws away what it holds, and refuses new connections; returns when
-    /// that is so.
+    /// Closes all connections, discards held bytes, and refuses new connections. Returns once that has taken effect.
     ///
     /// # Errors
-    /// If it does not obey.
+    /// If the proxy does not respond.
     pub async fn cut(&self) -> anyhow::Result<()> {
         self.control.send_modify(|control| control.cut = true);
         self.is_open(false).await
     }
 
-    /// Takes connections again after [`Proxy::cut`].
+    /// Accepts connections again after [`Proxy::cut`].
     ///
     /// # Errors
-    /// If it does not obey.
+    /// If the proxy does not respond.
     pub async fn heal(&self) -> anyhow::Result<()> {
         self.control.send_modify(|control| control.cut = false);
         self.is_open(true).await
     }
 
-    /// What happens from now on to bytes from clients to the server, those held included.
+    /// Sets the flow from clients to the server, including for held bytes.
     pub fn up(&self, flow: Flow) {
         self.control.send_modify(|control| control.up = flow);
     }
 
-    /// What happens from now on to bytes from the server to clients, those held included.
+    /// Sets the flow from the server to clients, including for held bytes.
     pub fn down(&self, flow: Flow) {
         self.control.send_modify(|control| control.down = flow);
     }
 
-    /// Both directions hold everything: nothing gets through, and no connection breaks.
+    /// Holds all bytes in both directions, without breaking connections.
     pub fn stall(&self) {
         self.up(Flow::Stall);
         self.down(Flow::Stall);
     }
 
-    /// Both directions pass everything.
+    /// Lets all bytes pass in both directions.
     pub fn pass(&self) {
         self.up(Flow::Pass);
         self.down(Flow::Pass);
     }
 
-    /// Takes in nothing more from clients, for good: what it holds is the last that the server gets.
+    /// Permanently discards further bytes from clients. The held bytes are the last that the server gets.
     pub fn deafen(&self) {
         self.control.send_modify(|control| control.deaf = true);
     }
@@ -150,7 +149,7 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         self.control.send_modify(|control| control.end = true);
         if let Some(thread) = self.thread.take() {
-            // A panic there has been printed by itself.
+            // A panic in the thread has already been printed.
             let _ = thread.join();
         }
     }
@@ -194,11 +193,11 @@ impl Carrier {
     }
 
     async fn until(&mut self, wanted: impl FnMut(&Control) -> bool) -> Control {
-        // The sender lives in the `Proxy`, which waits for this thread before it goes.
+        // The sender lives in the `Proxy`, which joins this thread when it is dropped.
         *self.controls.wait_for(wanted).await.expect("the proxy lives")
     }
 
-    /// The port is reserved, so only a connection that lingers can be in the way for a moment.
+    /// The port is reserved, so only a lingering connection can block it, and only briefly.
     async fn listener(&self) -> TcpListener {
         loop {
             let socket = TcpSocket::new_v4().expect("a socket");
@@ -211,7 +210,7 @@ impl Carrier {
     }
 }
 
-/// One connection, until both of its ends are closed and nothing is held.
+/// Relays one connection, until both ends are closed and nothing is held.
 async fn carry(client: TcpStream, target: SocketAddr, rules: watch::Receiver<Control>, held: Held) {
     let Ok(server) = TcpStream::connect(target).await else { return };
     let up = Lane {

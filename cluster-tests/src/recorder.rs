@@ -1,6 +1,6 @@
-//! Notes what clients ask of a cluster and what they are told, for `holdfast_history` to judge.
+//! Records clients' calls and their answers, for `holdfast_history` to check.
 //!
-//! All moments are microseconds on CLOCK_BOOTTIME: the clock that lease holders count on.
+//! All times are in microseconds on CLOCK_BOOTTIME, the clock that lease holders use.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -10,14 +10,14 @@ use holdfast_history::{
     check_fences, check_keys, check_revisions, check_sightings, check_streams, check_tenures,
 };
 
-/// All that was noted in a run.
+/// Everything recorded in a run.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
     /// Calls on the keys of one object.
     pub calls: Vec<Call>,
-    /// Grants of change sources, as their owners knew them.
+    /// Grants of change sources, as their owners saw them.
     pub tenures: Vec<Tenure>,
-    /// What anybody was told of change sources.
+    /// Clients' observations of change sources.
     pub sightings: Vec<Sighting>,
     /// Writes that were accepted under a fence.
     pub fenced: Vec<FencedWrite>,
@@ -25,30 +25,30 @@ pub struct Record {
     pub streams: Vec<Stream>,
 }
 
-/// Takes notes from many tasks.
+/// Collects records from many tasks.
 #[derive(Debug, Default)]
 pub struct Recorder {
     // A std lock: held for a push, never across an await.
     record: Mutex<Record>,
 }
 
-/// The present moment on the clock of all records.
+/// The current time on the records' clock.
 #[must_use]
 pub fn boot_us() -> u64 {
     micros(BootTime::now())
 }
 
-/// A moment on the clock of all records.
+/// Converts a time to the records' clock.
 #[must_use]
 pub fn micros(moment: BootTime) -> u64 {
     u64::try_from(moment.since_boot().as_micros()).expect("no machine runs that long")
 }
 
 impl Record {
-    /// Judges it by all rules; returns how many steps the search for an order took.
+    /// Checks the record against all rules. Returns the number of steps that the linearizability search took.
     ///
     /// # Errors
-    /// The first rule that does not hold, or that it could not be decided.
+    /// The first violated rule, or that the check was undecided.
     pub fn check(&self) -> Result<u64, holdfast_history::Error> {
         check_revisions(&self.calls)?;
         let steps = check_keys(&self.calls, STEPS_MAX)?;
@@ -59,7 +59,7 @@ impl Record {
         Ok(steps)
     }
 
-    /// How many calls got no answer and may have done something.
+    /// How many calls were unanswered and may have had an effect.
     #[must_use]
     pub fn unanswered(&self) -> usize {
         self.calls.iter().filter(|call| call.outcome == Outcome::Unknown).count()
@@ -67,37 +67,37 @@ impl Record {
 }
 
 impl Recorder {
-    /// Notes a call on a key that has just ended.
+    /// Records a call on a key that has just ended.
     pub fn call(&self, client: usize, key: &str, op: Op, invoked_us: u64, outcome: Outcome) {
         self.lock().calls.push(Call { client, key: key.into(), invoked_us, op, outcome });
     }
 
-    /// Notes a grant that is over.
+    /// Records a grant that has ended.
     pub fn tenure(&self, tenure: Tenure) {
         self.lock().tenures.push(tenure);
     }
 
-    /// Notes what somebody was told of a change source.
+    /// Records a client's observation of a change source.
     pub fn sighting(&self, sighting: Sighting) {
         self.lock().sightings.push(sighting);
     }
 
-    /// Notes a write that was accepted under a fence.
+    /// Records a write that was accepted under a fence.
     pub fn fenced(&self, write: FencedWrite) {
         self.lock().fenced.push(write);
     }
 
-    /// Notes what a watcher saw.
+    /// Records what a watcher saw.
     pub fn stream(&self, stream: Stream) {
         self.lock().streams.push(stream);
     }
 
-    /// Looks at what was noted so far.
+    /// Inspects the record so far.
     pub fn look<T>(&self, look: impl FnOnce(&Record) -> T) -> T {
         look(&self.lock())
     }
 
-    /// All that was noted, which it forgets.
+    /// Takes the record, leaving it empty.
     #[must_use]
     pub fn take(&self) -> Record {
         std::mem::take(&mut *self.lock())
@@ -108,8 +108,8 @@ impl Recorder {
     }
 }
 
-/// Makes a call on a key of an object, and says what came of it; a call that the client refused to
-/// send, or that the cluster refused, was not applied.
+/// Makes a call on a key of an object, and returns its outcome. A call refused by the client or the cluster counts as
+/// not applied.
 pub async fn ask(state: &State, object: i64, key: &str, op: &Op) -> Outcome {
     let answer = match op {
         Op::Get => state.get(object, key).await.map(found),
@@ -123,7 +123,7 @@ pub async fn ask(state: &State, object: i64, key: &str, op: &Op) -> Outcome {
     outcome(answer)
 }
 
-/// What came of a call, given its result; to be called as soon as that is there.
+/// Converts a call's result to an outcome. Call it as soon as the result arrives.
 pub fn outcome(result: Result<Answer, Error>) -> Outcome {
     match result {
         Ok(answer) => Outcome::Returned { at_us: boot_us(), answer },

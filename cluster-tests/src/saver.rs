@@ -1,4 +1,4 @@
-//! A saver of trees in a process of its own (`src/bin/saver.rs`), and what it saves.
+//! Controls a process that saves trees (`src/bin/saver.rs`), and defines those trees.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -11,18 +11,18 @@ use holdfast_client::persistence::{Id, Listed, Object, Tree};
 use crate::child::Child;
 use crate::programs;
 
-/// Longest wait for something that it is to say. Far above what it takes: it ends a test that hangs.
+/// Longest wait for the saver's next line. It is far above the usual time, and only ends a hung test.
 const SAY_MAX: Duration = Duration::from_secs(120);
 /// The class of the roots.
 pub const ROOT: &str = "Tree";
-/// The class of what they refer to.
+/// The class of the leaves.
 pub const LEAF: &str = "Leaf";
-/// One tree in so many is too large for one request.
+/// One tree in this many is too large for one request.
 const LARGE_EVERY: usize = 25;
-/// One tree in so many has many leaves.
+/// One tree in this many has many leaves.
 const WIDE_EVERY: usize = 5;
 
-/// How many leaves a tree has that is saved in this round.
+/// The number of leaves in this round's tree.
 #[must_use]
 pub fn leaves(round: usize) -> usize {
     if round % WIDE_EVERY == WIDE_EVERY - 1 { 20 } else { 3 }
@@ -39,7 +39,7 @@ pub fn roots(listing: &[Listed]) -> anyhow::Result<BTreeSet<Id>> {
     Ok(roots.iter().map(|root| root.id).collect())
 }
 
-/// What a saver of this name saves in a round.
+/// The tree that the named saver saves in a round.
 #[must_use]
 pub fn tree(name: &str, round: usize) -> Object {
     let leaf = |nth| Arc::new(Object::new(LEAF, body(name, round, nth)));
@@ -50,10 +50,10 @@ pub fn tree(name: &str, round: usize) -> Object {
     root
 }
 
-/// Whether a tree is what a saver saved: all of it, and of one round.
+/// Checks that a tree is exactly what a saver saved in one round.
 ///
 /// # Errors
-/// If it is not, with what is wrong.
+/// If it is not, with a description of the difference.
 pub fn check(tree: &Tree) -> anyhow::Result<()> {
     let root = tree.root();
     let name = root.metadata.get("saver").context("a root says who saved it")?;
@@ -82,19 +82,19 @@ pub struct SaverProcess {
 }
 
 impl SaverProcess {
-    /// Starts one, which saves so many trees into the store of a URI.
+    /// Starts a saver that saves `count` trees to the store at a URI.
     ///
     /// # Errors
-    /// If it has not been built.
+    /// If the program has not been built.
     pub fn start(uri: &str, name: &str, count: usize) -> anyhow::Result<SaverProcess> {
         let mut command = Command::new(programs::saver()?);
         Ok(SaverProcess { child: Child::start(command.args([uri, name, &count.to_string()]))? })
     }
 
-    /// What it saves next, once that is acknowledged: the round and the root's id; none when it is done.
+    /// Waits for the next acknowledged save, and returns its round and root id. Returns `None` when the saver is done.
     ///
     /// # Errors
-    /// If it ends before it is done, or says nothing for two minutes.
+    /// If it exits early, or prints nothing for two minutes.
     pub async fn saved(&mut self) -> anyhow::Result<Option<(usize, Id)>> {
         let said = tokio::time::timeout(SAY_MAX, self.child.lines.recv()).await;
         let line = said.context("it never said what it saved")?;
@@ -102,10 +102,10 @@ impl SaverProcess {
         if line == "done" { Ok(None) } else { parse(&line).map(Some) }
     }
 
-    /// SIGKILL; returns when it is gone, with what else it had saved.
+    /// Sends SIGKILL, waits for the exit, and returns the saves not yet read.
     ///
     /// # Errors
-    /// If it said something else.
+    /// If it printed anything else.
     pub async fn kill(&mut self) -> anyhow::Result<Vec<(usize, Id)>> {
         let rest = self.child.kill_and_hear().await;
         rest.iter().filter(|line| *line != "done").map(|line| parse(line)).collect()

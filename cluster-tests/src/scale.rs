@@ -13,7 +13,7 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// The one limit against hangs. It is far above anything that a loaded machine needs.
+/// The common timeout against hangs. It is far above anything that a loaded machine needs.
 pub const HANG: Duration = Duration::from_secs(60);
 
 /// The variable that lets a command wait for the cluster as long as [`HANG`], unless it has a `--timeout`.
@@ -37,7 +37,7 @@ fn wanted() -> String {
     scale
 }
 
-/// `full` at full scale, else `ci`.
+/// Returns `full` at full scale, else `ci`.
 pub fn scale<T>(full: T, ci: T) -> T {
     if is_full() { full } else { ci }
 }
@@ -48,13 +48,13 @@ pub fn bound(promised: Duration) -> Duration {
     if is_timed() { promised } else { HANG.max(promised) }
 }
 
-/// `timed` in a timed run, else `ci`: for a load or a pace that belongs to a promised bound.
+/// Returns `timed` in a timed run, else `ci`. Use it for a load or pace that a promised bound depends on.
 pub fn timed<T>(timed: T, ci: T) -> T {
     if is_timed() { timed } else { ci }
 }
 
-/// A ttl, grace or timeout that must hold for a while and that the test then waits out: `promised` in a timed
-/// run, else long enough for a starved process to renew it.
+/// A ttl, grace period or timeout that must first hold and that the test then waits out. It is `promised` in a timed
+/// run, and otherwise long enough for a starved process to renew it.
 #[must_use]
 pub fn lasting(promised: Duration) -> Duration {
     timed(promised, promised.max(Duration::from_secs(4)))
@@ -66,8 +66,7 @@ pub const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Notes a figure: prints it, and appends `name<tab>value` to the file that `HOLDFAST_FIGURES`
-/// names, if it does.
+/// Prints a figure, and appends `name<tab>value` to the file named by `HOLDFAST_FIGURES`, if set.
 ///
 /// # Panics
 /// If that file cannot be written.
@@ -75,18 +74,18 @@ pub fn report(name: &str, value: impl std::fmt::Display) {
     println!("figure: {name}: {value}");
     let Some(path) = std::env::var_os("HOLDFAST_FIGURES") else { return };
     let mut file = OpenOptions::new().create(true).append(true).open(&path).unwrap();
-    // One write, so that tests that run at the same time do not mix their lines.
+    // Use a single write, so that concurrent tests do not mix their lines.
     file.write_all(format!("{name}\t{value}\n").as_bytes()).unwrap();
 }
 
-/// Durations, to be summed up in a line.
+/// A set of durations, summarised in one line.
 #[derive(Debug, Clone, Default)]
 pub struct Percentiles {
     sorted: Vec<Duration>,
 }
 
 impl Percentiles {
-    /// Of these durations, in any order.
+    /// Collects durations, given in any order.
     #[must_use]
     pub fn of(durations: impl IntoIterator<Item = Duration>) -> Percentiles {
         let mut sorted: Vec<Duration> = durations.into_iter().collect();
@@ -100,19 +99,19 @@ impl Percentiles {
         self.sorted.len()
     }
 
-    /// The one in the middle; zero if there is none.
+    /// The median, or zero if empty.
     #[must_use]
     pub fn median(&self) -> Duration {
         self.sorted.get(self.sorted.len() / 2).copied().unwrap_or_default()
     }
 
-    /// The longest; zero if there is none.
+    /// The longest duration, or zero if empty.
     #[must_use]
     pub fn worst(&self) -> Duration {
         self.sorted.last().copied().unwrap_or_default()
     }
 
-    /// The shortest; zero if there is none.
+    /// The shortest duration, or zero if empty.
     #[must_use]
     pub fn best(&self) -> Duration {
         self.sorted.first().copied().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Tests that cannot run on this machine.
+//! Skips tests that cannot run on this machine.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -22,7 +22,7 @@ pub fn skip(why: &str) -> anyhow::Result<()> {
     write!(std::io::stderr(), "\nSKIPPED {line}")?;
     let Some(path) = std::env::var_os("HOLDFAST_SKIPS") else { return Ok(()) };
     let file = OpenOptions::new().create(true).append(true).open(&path);
-    // One write, so that tests that run at the same time do not mix their lines.
+    // Use a single write, so that concurrent tests do not mix their lines.
     file.and_then(|mut file| file.write_all(line.as_bytes()))
         .with_context(|| format!("append to {}", path.display()))
 }

@@ -1,7 +1,7 @@
-//! A master in a process of its own, to be killed, frozen and cut off.
+//! A master in a separate process, which tests can kill, freeze and partition.
 //!
-//! The program (`src/bin/stand_in.rs`) prints what happens to it as JSON, one object a line, with
-//! the moment on CLOCK_BOOTTIME in microseconds, which all processes of a machine share.
+//! The program (`src/bin/stand_in.rs`) prints its events as JSON lines. Times are in microseconds on CLOCK_BOOTTIME,
+//! which all processes of a machine share.
 
 use std::process::Command;
 use std::time::Duration;
@@ -14,23 +14,22 @@ use tokio::time::Instant;
 use crate::child::Child;
 use crate::programs;
 
-/// What a stand-in is to do.
+/// Options of a stand-in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StandInOptions {
     /// Its name as a master.
     pub name: String,
     /// The client endpoints that it begins with.
     pub endpoints: Vec<String>,
-    /// How long its lease lives.
+    /// The ttl of its lease.
     pub ttl: Duration,
-    /// The grace of its lease; zero: none. With one it says nothing of its renewals.
+    /// The grace period of its lease, or zero. With a grace period, it does not report renewals.
     pub grace: Duration,
     /// The change sources that it claims.
     pub sources: Vec<i64>,
-    /// How often it tries to claim those that it has not got.
+    /// How often it retries the claims that it has not got yet.
     pub claim_every: Duration,
-    /// With an object id: it writes there all the time, under the fence of its first claim, and says
-    /// how each write began and ended.
+    /// If set, it writes to this object continuously under its first claim's fence, and reports each write.
     pub write_object: Option<i64>,
 }
 
@@ -50,7 +49,7 @@ impl StandInOptions {
     }
 }
 
-/// What a stand-in has said. All moments are microseconds on CLOCK_BOOTTIME.
+/// An event reported by a stand-in. All times are in microseconds on CLOCK_BOOTTIME.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     /// It has its lease.
@@ -60,27 +59,27 @@ pub enum Event {
         /// Its id as a master.
         master: i64,
     },
-    /// A node has answered on the connection that its lease, with a grace, is attached to.
+    /// Its lease has a grace period, and the node that it is attached to has answered.
     Attached,
-    /// It saw a renewal succeed, the opening included.
+    /// It saw a renewal succeed. Opening the lease counts as one.
     Renewed {
         /// When that renewal was sent for the first time.
         sent_us: u64,
     },
     /// It was granted a change source.
     Granted {
-        /// Which.
+        /// The change source.
         source: i64,
-        /// Under which token.
+        /// The token of the grant.
         token: u64,
-        /// When the claim that was granted was sent.
+        /// When the granted claim was sent.
         sent_us: u64,
-        /// When the answer was there.
+        /// When the answer arrived.
         at_us: u64,
     },
-    /// It has all that it wanted.
+    /// It was granted all its change sources.
     AllGranted {
-        /// When the last answer was there.
+        /// When the last answer arrived.
         at_us: u64,
     },
     /// Its lease is lost.
@@ -94,19 +93,19 @@ pub enum Event {
     Wrote {
         /// When it began.
         began_us: u64,
-        /// When its result was there.
+        /// When its result arrived.
         at_us: u64,
         /// `ok`, the reason of a refusal, `LEASE_LOST`, or another error.
         result: String,
     },
-    /// A write under the old fence that went around the holder, after the loss, has ended.
+    /// After the loss, a write that bypassed the holder and used the old fence has ended.
     StaleWrite {
         /// `ok`, the reason of a refusal, or another error.
         result: String,
     },
     /// Something else went wrong.
     Failed {
-        /// What.
+        /// The error message.
         message: String,
     },
 }
@@ -119,21 +118,20 @@ pub struct StandIn {
 }
 
 impl StandIn {
-    /// Starts one, and waits for nothing.
+    /// Starts a stand-in, without waiting for it.
     ///
     /// # Errors
-    /// If it has not been built.
+    /// If the program has not been built.
     pub fn start(options: &StandInOptions) -> anyhow::Result<StandIn> {
         let mut command = Command::new(programs::stand_in()?);
         command.arg(serde_json::to_string(options)?);
         Ok(StandIn { child: Child::start(&mut command)?, seen: Vec::new() })
     }
 
-    /// Waits for an event that `pick` takes; events that it does not take are passed over, and can
-    /// be found in [`StandIn::seen`].
+    /// Waits for an event that `pick` accepts. Other events are skipped, and can be found in [`StandIn::seen`].
     ///
     /// # Errors
-    /// If there is none within this time, or something went wrong in the process.
+    /// If no such event arrives within this time, or the process reports a failure.
     pub async fn next<T>(
         &mut self,
         what: &str,
@@ -172,8 +170,7 @@ impl StandIn {
         &self.seen
     }
 
-    /// The last renewal that it saw, of those passed over so far: when it was sent, in microseconds
-    /// on CLOCK_BOOTTIME.
+    /// When the latest renewal among the events so far was sent, in microseconds on CLOCK_BOOTTIME.
     pub fn last_renewal_us(&mut self) -> Option<u64> {
         self.seen().iter().rev().find_map(|event| match event {
             Event::Renewed { sent_us } => Some(*sent_us),
@@ -188,12 +185,12 @@ impl StandIn {
         })
     }
 
-    /// SIGKILL; returns when it is gone.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
         self.child.kill();
     }
 
-    /// SIGKILL; returns when it is gone and all that it said has been taken in.
+    /// Sends SIGKILL, waits for the exit, and reads all remaining events.
     pub async fn kill_and_hear(&mut self) {
         let rest = self.child.kill_and_hear().await;
         self.seen.extend(rest.iter().map(|line| parse(line)));

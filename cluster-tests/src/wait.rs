@@ -1,4 +1,4 @@
-//! Waiting for a condition, never for a time.
+//! Waits for conditions, instead of sleeping for a fixed time.
 
 use std::future::Future;
 use std::time::Duration;
@@ -8,15 +8,15 @@ use tokio::time::Instant;
 
 use crate::scale::timed;
 
-/// The pause between two looks at a condition.
+/// The initial pause between polls.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Unless time is measured, pauses grow up to this: each look takes processor time from other tests.
+/// Unless the run is timed, pauses grow up to this, because each poll takes CPU time from other tests.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Looks at a condition until it gives something; each look may wait by itself.
+/// Polls a condition until it returns a value. Each poll may itself wait.
 ///
 /// # Errors
-/// Once `within` has passed, naming what was waited for.
+/// Once `within` has passed, naming what was awaited.
 pub async fn wait_for<T, F: Future<Output = Option<T>>>(
     what: &str,
     within: Duration,

@@ -1,4 +1,4 @@
-//! A backup has everything, a restore continues it under new numbers, and damage is found. // N6
+//! A backup contains everything, a restore continues from it with new ids and revisions, and damage is detected. // N6
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -83,19 +83,19 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         ensure!(restored["digest"] == taken["digest"] && !clusters.contains(new), "{restored}");
         clusters.push(new.clone());
         cluster.same_state().await?;
-        // The nodes that have joined have everything, too.
+        // The nodes that joined have all the data too.
         cluster.kill(0);
         ensure!(cluster.run("state get poller last --namespace other")?.stdout == "17\n");
         ensure!(cluster.json("stm get alice")?["value"] == "100");
         ensure!(store_at(client.endpoints()).load(id).await?.root().body == body);
-        // The client of the first cluster goes on by itself.
+        // The first cluster's client switches over by itself.
         ensure!(client.locks().list().await?.is_empty());
         let now = numbers(&client).await?;
         let have_risen = now.0.iter().zip(before.0).all(|(now, before)| *now > before);
         ensure!(have_risen && now.1 > before.1, "{now:?} after {before:?}");
         before = now;
     }
-    // Its next renewal is far off, so a call under its lease must tell it.
+    // Its next renewal is far off, so a call under the lease must reveal the loss.
     let refused = held.lease().acquire("another", &Slots::Count(1)).await;
     ensure!(refused.is_err(), "a lease of the first cluster got a lock: {refused:?}");
     tokio::time::timeout(HANG, held.lost()).await?;
@@ -122,9 +122,9 @@ async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
     for dirs in ["@/n2 @/n3", "@/n3 @/n2"] {
         ensure!(cluster.json(&format!("recover {dirs}"))?["best"]["node"] == "n2");
     }
-    // What a killed node has acknowledged is mostly in its log.
+    // Most of what a killed node has acknowledged is only in its log.
     cluster.json("backup @/file --data-dir @/n2")?;
-    // A second recovery would replace the first, even if that one is out of reach.
+    // A second recovery would replace the first, even if the first is unreachable.
     cluster.json("recover @/n2 --into @/first")?;
     cluster.refused("recover @/n3 @/n2 --into @/second", 8, "replaced", "")?;
     cluster.json("recover @/n2 --into @/second --again")?;

@@ -1,5 +1,5 @@
-//! Malformed frames on both ports of every node: the connection ends or the call gets an error,
-//! nothing changes, and the node stays healthy. // G11
+//! Malformed frames on both ports of every node. The connection is closed or the call fails, nothing changes, and the
+//! node stays healthy. // G11
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -13,9 +13,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-/// What begins every HTTP/2 connection (RFC 9113, section 3.4), and an empty SETTINGS frame.
+/// The HTTP/2 connection preface (RFC 9113, section 3.4), and an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
-/// A node has to give up a hopeless connection within this time.
+/// A node must close an invalid connection within this time.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,10 +41,10 @@ async fn connections_that_break_off_or_say_nothing_do_no_harm() -> anyhow::Resul
     let mut silent = Vec::new();
     for port in ports(&cluster) {
         for end in 0..=PREFACE.len() {
-            // Dropped: the connection ends in the middle of whatever that was.
+            // Drop the connection part-way through the preface.
             TcpStream::connect(&*port)?.write_all(&PREFACE[..end])?;
         }
-        // Headers of 16 KiB announced, and none sent.
+        // Announce 16 KiB of headers, but send nothing.
         let mut cut_off = TcpStream::connect(&*port)?;
         cut_off.write_all(PREFACE)?;
         cut_off.write_all(b"\x00\x40\x00\x01\x04\x00\x00\x00\x01\x82\x86")?;
@@ -53,7 +53,7 @@ async fn connections_that_break_off_or_say_nothing_do_no_harm() -> anyhow::Resul
             silent.push(TcpStream::connect(&*port)?);
         }
     }
-    // With all of those still open:
+    // Check while all those connections are still open.
     before.still(&cluster).await?;
     drop(silent);
     cluster.finish().await
@@ -85,15 +85,14 @@ async fn calls_that_make_no_sense_get_an_error() -> anyhow::Result<()> {
     before.still(&cluster).await
 }
 
-/// Only members of this cluster are listened to on the peer port; a stranger who knows the cluster's
-/// id gets no further.
+/// The peer port accepts only members of this cluster, even if a stranger knows the cluster's id.
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_on_the_peer_port_are_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let before = Unchanged::of(&cluster).await?;
     let leader = cluster.leader().await?;
     let status = cluster.status(leader).await?;
-    // Were it believed, it would end the leader's term.
+    // If accepted, this vote would end the leader's term.
     let vote = Some(peer::Vote { term: status.header.term + 1_000, node_id: 1, committed: true });
     for index in 0..cluster.size() {
         let mut client = PeerClient::new(connect(&cluster.peer_endpoint(index)).await?);
@@ -124,7 +123,7 @@ async fn strangers_on_the_peer_port_are_refused() -> anyhow::Result<()> {
     before.still(&cluster).await
 }
 
-/// What must not change.
+/// The state that must not change.
 struct Unchanged {
     term: u64,
     revision: u64,
@@ -136,7 +135,7 @@ impl Unchanged {
         Ok(Unchanged { term: header.term, revision: header.revision })
     }
 
-    /// No election, no change, all nodes in good health, and writes reach all of them.
+    /// Checks that there was no election and no change, that all nodes are healthy, and that writes reach all of them.
     async fn still(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let now = Unchanged::of(cluster).await?;
         ensure!(now.term == self.term, "an election: term {} after {}", now.term, self.term);
@@ -157,11 +156,12 @@ fn ports(cluster: &Cluster) -> Vec<String> {
 }
 
 fn garbage() -> Vec<(&'static str, Vec<u8>)> {
-    // The same in every run: one random frame header in a thousand is valid, and the node waits for its rest.
+    // Use the same bytes in every run: one random frame header in a thousand is valid, and the node would wait for its
+    // payload.
     let mut random = vec![0; 4096];
     blake3::Hasher::new().finalize_xof().fill(&mut random);
     let after_preface = [PREFACE, &random].concat();
-    // A frame that announces 16 MiB, above what any HTTP/2 server allows unasked.
+    // A frame that announces 16 MiB, above the default limit of any HTTP/2 server.
     let huge = [PREFACE, b"\xff\xff\xff\x00\x00\x00\x00\x00\x01", &random].concat();
     vec![
         ("random bytes", random),
@@ -173,7 +173,7 @@ fn garbage() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Whether the other end closes the connection after these bytes, whatever it says before.
+/// Checks that the other end closes the connection after these bytes, regardless of what it sends first.
 fn is_closed(port: &str, bytes: &[u8]) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(port)?;
     stream.set_read_timeout(Some(bound(CLOSED_WITHIN)))?;
@@ -195,7 +195,7 @@ fn is_end(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 
-/// The error with which a call of that path and message ends.
+/// Makes a call with this path and message, and returns its error.
 async fn call<M>(channel: &Channel, path: &'static str, message: M) -> anyhow::Result<Status>
 where
     M: prost::Message + Default + 'static,

@@ -1,8 +1,8 @@
-//! Bad input through the API: each gets an error that names the field, the value and what is
-//! allowed; nothing changes, and the nodes stay healthy. // G9, G11
+//! Bad input through the API. Each case gets an error that names the field, the value and what is allowed. Nothing
+//! changes, and the nodes stay healthy. // G9, G11
 //!
-//! The calls are made with the generated client, so that nothing is caught before the node; each
-//! is made on the leader and on a follower, which forwards.
+//! The calls use the generated client, so that nothing is caught before the node. Each is made on the leader and on a
+//! follower, which forwards it.
 
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ async fn values_are_at_most_1_mib(raw: &mut Raw) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What is larger than a message may be never gets to where values are checked.
+/// A request above the message limit would never reach the node's value checks.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_library_refuses_what_no_node_would_take() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -165,7 +165,7 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
         first_incomplete,
         resent: false,
     };
-    // Two writes are answered, and the second one says so of the first.
+    // Make two writes. The second reports that the first was answered.
     raw.set_in(Some(context(100, 100)), object, "key", b"0").await?;
     raw.set_in(Some(context(101, 101)), object, "key", b"1").await?;
     let before = raw.revision().await?;
@@ -181,10 +181,10 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
         refused(answer, argument, "BAD_REQUEST", &[])?;
         ensure!(message.is_some_and(|m| m.contains(reason)), "it does not name {reason}");
     }
-    // Then the first one comes again.
+    // Then resend the first.
     let late = raw.set_in(Some(context(100, 100)), object, "key", b"late").await;
     refused(late, Code::FailedPrecondition, "STALE_SEQ", &[("seq", "100")])?;
-    // A session that never was: a revision that was a write's, and one yet to come.
+    // Sessions that never existed: the revision of a write, and a future revision.
     for session_id in [before, before + 1_000_000] {
         let context = v1::WriteContext { session_id, ..context(1, 1) };
         let answer = raw.set_in(Some(context), object, "key", b"2").await;
@@ -200,8 +200,8 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
     Ok(())
 }
 
-/// A session that has been idle for too long is gone, and what is sent in it changes nothing. The
-/// library had no write in doubt, so it goes on in a new session.
+/// A session that is idle for too long expires, and writes sent in it change nothing. The library had no write in
+/// doubt, so it continues in a new session.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_session_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -216,7 +216,7 @@ async fn an_expired_session_is_refused() -> anyhow::Result<()> {
     }
     let leader = cluster.leader().await?;
     let used_ms = cluster.status(leader).await?.clock_ms;
-    // No lease lives, so that the clock goes on at the next deadline, which is theirs.
+    // There is no live lease, so the clock next advances at the sessions' deadline.
     cluster
         .wait("the cluster's clock passes the sessions' deadlines", async || {
             let now_ms = cluster.status(leader).await.ok()?.clock_ms;
@@ -259,7 +259,7 @@ async fn a_fence_that_has_moved_on_is_refused(raw: &mut Raw) -> anyhow::Result<(
     let new = raw.claim(source, second).await?;
     ensure!(new > old, "fences rise: {new} after {old}");
     let before = raw.revision().await?;
-    // The old one, one that never was, and the right one for another source.
+    // The old token, one that never existed, and the right token for another source.
     refuse(raw.set_fenced(object, "key", b"stale", fence(old)).await, old)?;
     refuse(raw.set_fenced(object, "key", b"stale", fence(new + 1)).await, new + 1)?;
     ensure!(!raw.release(source, old).await?, "an old fence released a new claim");

@@ -72,7 +72,7 @@ fn figures_of_a_cluster_of_its_own_add_up() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A stalled node makes no fewer calls due: each of them waits, and is measured from when it was.
+/// In an open loop, calls stay due while a node stalls. Each waits, and is measured from its due time.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -84,7 +84,7 @@ async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()
         let window = ["--warm-up", "0ms", "--duration", "8s", "-o", "json"];
         bench(&path, &[&args[..], &window[..]].concat())
     });
-    // Once it is calling: its clients have sessions, and its first writes are there.
+    // Wait until it is making calls: its clients have sessions, and its first writes have arrived.
     let state = cluster.client_with(|config| config.namespace = "_bench".to_owned()).state();
     cluster.wait("the first calls", || has_written(&state, 2)).await?;
     cluster.pause(0)?;
@@ -97,12 +97,12 @@ async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()
     let (ops, unfinished) = (number(&run["ops"])?, number(&run["unfinished"])?);
     ensure!(ops + unfinished == 200.0, "{run}: 8 s at 25 calls/s");
     ensure!(unfinished == 0.0 || !is_timed(), "{run}");
-    // A fifth of the calls fell into the stall, and waited for what was left of it. A closed loop
-    // would show two slow calls, above its p90.
+    // A fifth of the calls were due during the stall, and waited for its end. A closed loop would show only two slow
+    // calls, above its p90.
     let (p50, p90) = (number(&run["latency_us"]["p50"])?, number(&run["latency_us"]["p90"])?);
     ensure!(p90 > 400_000.0, "{run}");
     ensure!(p50 < p90, "{run}");
-    // What it wrote is deleted again.
+    // The benchmark deletes its data.
     let object = state.find_object_id("client-0", "bench").await?.context("an object")?;
     ensure!(state.list(object).await?.is_empty(), "it leaves keys behind");
     cluster.finish().await
@@ -165,7 +165,7 @@ async fn clients_share_the_given_number_of_connections() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Whether a run with its files there has made more calls than it takes to be ready.
+/// Whether the run with its files in `home` has made more calls than its setup needs.
 async fn is_calling(home: &Path) -> Option<()> {
     let dir = std::fs::read_dir(home.join("holdfast/local")).ok()?.next()?.ok()?.path();
     let cluster = std::fs::read(dir.join("state/cluster.json")).ok()?;
@@ -175,7 +175,7 @@ async fn is_calling(home: &Path) -> Option<()> {
     has_written(&Client::connect(config).state(), 2).await
 }
 
-/// Whether the first client of a run has written so many keys.
+/// Whether the first client of a run has written this many keys.
 async fn has_written(state: &State, keys: usize) -> Option<()> {
     let object = state.find_object_id("client-0", "bench").await.ok()??;
     (state.list(object).await.ok()?.len() >= keys).then_some(())

@@ -1,7 +1,7 @@
-//! A leader stays the leader while something else takes all processors.
+//! A leader stays the leader while other work saturates all CPUs.
 //!
-//! A timed run shows this for the production timeouts. Other runs share the machine and have long timeouts: they
-//! show that nothing else moves the lead under load, and that every write counts once.
+//! A timed run shows this for the production timeouts. Other runs share the machine and use long timeouts. They show
+//! that nothing else moves leadership under load, and that every write is applied once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,9 +12,9 @@ use holdfast_cluster_tests::{Cluster, report, scale, timed};
 use tokio::time::Instant;
 
 const WRITERS: usize = 64;
-/// Writes of each writer at least.
+/// Minimum number of writes per writer.
 const WRITES_MIN: u64 = 5;
-/// More than any cache holds: a compiler waits for memory, too.
+/// Larger than any cache, so that the load also waits for memory, as a compiler does.
 const WORK_BYTES: usize = 64 << 20;
 
 // N5

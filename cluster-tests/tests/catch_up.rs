@@ -1,5 +1,4 @@
-//! A node that was away, or is new, comes to hold what the others hold, from the log or from a
-//! snapshot, and writes go on meanwhile.
+//! A new or returning node catches up, from the log or from a snapshot, while writes continue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +10,9 @@ use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, is_timed, rep
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Far longer than a write may wait while another node catches up, and far shorter than an election
-/// that fails.
+/// Far longer than a write may wait while another node catches up, and far shorter than a failed election.
 const WRITE_MAX: Duration = Duration::from_secs(1);
-/// Between two writes that are not timed: it leaves the processors to other tests.
+/// Pause between writes in an untimed run, to leave CPU time for other tests.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
 // N3
@@ -69,7 +67,7 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     writer.stop("a node came back from a snapshot").await?;
     report("node back from a snapshot", format!("{:.2} s", took.as_secs_f64()));
 
-    // It was the snapshot that it keeps: a restart finds it, and what came after.
+    // The snapshot is persisted: a restart finds it, and the entries after it.
     cluster.same_state().await?;
     cluster.restart(away)?;
     cluster.settled().await?;
@@ -101,7 +99,7 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     report("a fourth node joins: start to voter", format!("{:.2} s", took.as_secs_f64()));
     writer.stop("a fourth node joined").await?;
 
-    // Its vote counts: with one of the others down it takes three of four.
+    // Its vote counts: with another node down, the quorum of three needs it.
     let leader = cluster.leader().await?;
     let old = cluster.running().into_iter().find(|node| *node != leader && *node != joined);
     cluster.kill(old.context("four nodes run")?);
@@ -115,7 +113,7 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Entries that a node keeps behind a snapshot.
+/// Number of entries that a node keeps although a snapshot covers them.
 fn log_keep() -> u64 {
     scale(100, 25)
 }
@@ -124,8 +122,8 @@ async fn small_logs() -> anyhow::Result<Cluster> {
     Cluster::start(3, Options::default().with_short_log((4 * log_keep(), log_keep()))).await
 }
 
-/// Writes so many values one after another from each of two clients: an entry holds at most one of
-/// each, so there are at least `count` entries.
+/// Writes `count` values sequentially from each of two clients. An entry holds at most one write per client, so this
+/// creates at least `count` entries.
 async fn write_entries(client: &Client, name: &str, count: usize) -> anyhow::Result<()> {
     let state = client.state();
     let object = state.get_object_id(name, "Test").await?;
@@ -142,7 +140,7 @@ async fn write_entries(client: &Client, name: &str, count: usize) -> anyhow::Res
     Ok(())
 }
 
-/// A client that goes on writing, and remembers how long each write took.
+/// A client that keeps writing, and records each write's latency.
 struct Writer {
     stop: watch::Sender<bool>,
     task: tokio::task::JoinHandle<anyhow::Result<Vec<Duration>>>,

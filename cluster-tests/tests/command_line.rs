@@ -36,7 +36,7 @@ fn nobody_waits_long_where_nothing_listens() -> anyhow::Result<()> {
     let ended = run_holdfast(&get, &[], HANG)?;
     ensure!(ended.code == Some(3) && ended.stderr.contains("refused"), "{ended:?}");
     ensure!(ended.took < bound(millis(1_500)), "{ended:?}");
-    // Who says how long to try is believed: the node may be about to start.
+    // An explicit timeout is honoured, because the node may be about to start.
     let patient = run_holdfast(&[&get[..], &["--timeout", "2s"]].concat(), &[], HANG)?;
     ensure!(patient.code == Some(3) && patient.took >= Duration::from_secs(2), "{patient:?}");
     Ok(())
@@ -95,7 +95,7 @@ async fn every_read_works_without_a_quorum_if_it_is_told_to() -> anyhow::Result<
     cluster.finish().await
 }
 
-/// `git` hung on the owner of a change source, and `status` said only Healthy.
+/// Regression: `git` hung on the owner of a change source, and `status` only said Healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn layouts_and_overdue_polls_are_shown() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;
@@ -144,7 +144,7 @@ async fn layouts_and_overdue_polls_are_shown() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Stores what masters of both layouts would, with more change sources than are read at a time, and bad values.
+/// Stores the records of masters of both layouts, with bad values and more change sources than are read at a time.
 async fn store_buildbot_records(client: &Client) -> anyhow::Result<()> {
     lease(client, "heir", LONG_TTL).await?;
     lease(client, "broken", LONG_TTL).await?;
@@ -175,13 +175,13 @@ async fn store_buildbot_records(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The first line that begins with this name, with single blanks between its words.
+/// The first line that starts with this name, with single spaces between its words.
 fn row(text: &str, name: &str) -> String {
     let mut rows = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     rows.find(|words| words.first() == Some(&name)).unwrap_or_default().join(" ")
 }
 
-/// Of five moves with three masters, four went to another master than the one that was named.
+/// Regression: with three masters, four of five moves went to the wrong master.
 // C1 C6
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_source_moves_to_the_master_that_is_named() -> anyhow::Result<()> {
@@ -195,7 +195,7 @@ async fn a_change_source_moves_to_the_master_that_is_named() -> anyhow::Result<(
         sources.await_claim(lease, source).await?;
         leases.push((name, lease));
     }
-    // One that lives, and has no use for this change source.
+    // A live master that is not waiting for this change source.
     lease(&client, "other", LONG_TTL).await?;
     let owner = async || -> anyhow::Result<String> {
         let source = sources.get(source).await?.context("it exists")?;
@@ -207,7 +207,7 @@ async fn a_change_source_moves_to_the_master_that_is_named() -> anyhow::Result<(
         let moved = cluster.ok(&format!("changesource move git-main {to}"))?;
         ensure!(moved.starts_with("moved  fence "), "{from} to {to}: {moved}");
         ensure!(owner().await? == to, "{from} to {to}: {} has it", owner().await?);
-        // The old owner waits again, and the others still do.
+        // The old owner is queued again, and the others are still queued.
         for (name, lease) in leases.iter().filter(|(name, _)| *name != to) {
             let waits = sources.await_claim(*lease, source).await?;
             ensure!(matches!(waits, Awaited::Waiting { ahead: 0..=1 }), "{name}: {waits:?}");

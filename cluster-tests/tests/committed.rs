@@ -1,6 +1,7 @@
-//! A node whose leader lacks what it has committed stops, keeps its data, and names a way out that works. // N12
+//! A node stops if its leader lacks entries that the node has committed. It keeps its data, and suggests a remedy that
+//! works. // N12
 //!
-//! With commit 1cde42b it went on with a mixture of both histories, or lost its own to a snapshot.
+//! At commit 1cde42b it continued with a mixture of both histories, or lost its own to a snapshot.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +10,7 @@ use std::process::Command;
 use anyhow::ensure;
 use holdfast_cluster_tests::{Cluster, HANG, Options};
 
-/// The nodes whose disks go back.
+/// The nodes whose disks are rolled back.
 const FORGETFUL: [usize; 2] = [0, 1];
 /// The node that keeps everything.
 const WITNESS: usize = 2;
@@ -30,7 +31,7 @@ async fn a_node_keeps_committed_entries_from_a_leader_that_lacks_them() -> anyho
     for index in FORGETFUL {
         put_back(&snapshot(index), &cluster.data_dir(index))?;
     }
-    // Once they start in a later term than the witness knows, nothing that it has heard gives them away.
+    // Once they start in a later term than the witness knows, it cannot detect their rollback from what it has heard.
     while restart(&cluster, &[]).await? <= known_term {}
     restart(&cluster, &[]).await?;
     is_refused(&cluster).await?;
@@ -83,8 +84,8 @@ async fn create(cluster: &Cluster, prefix: &str, count: usize) -> anyhow::Result
     Ok(())
 }
 
-/// Keeps a directory as a snapshot of its disk does. The small files are only ever replaced, so a link keeps them
-/// with the inode by which the node would tell a copy.
+/// Saves a directory as a disk snapshot would. The small files are only ever replaced, so a hard link preserves them
+/// along with the inode that the node uses to detect a copy.
 fn keep(dir: &Path, snapshot: &Path) -> anyhow::Result<()> {
     fs::create_dir(snapshot)?;
     for entry in fs::read_dir(dir)? {

@@ -1,8 +1,8 @@
-//! Connections do not stop a node: with the usual limit of 1,024 file descriptors, silent ones end,
-//! too many are closed, and the node goes on leading and storing.
+//! Connections cannot stop a node. With the usual limit of 1,024 file descriptors, silent and excess connections are
+//! closed, and the node keeps leading and storing.
 //!
-//! Regression: 1,024 idle connections used up all descriptors. Accepting spun on EMFILE, and the next
-//! value above 128 KiB, which needs a file, ended the node with advice about disk space.
+//! Regression: 1,024 idle connections used up all descriptors. Accepting spun on EMFILE. The next value above 128 KiB,
+//! which needs a file, then ended the node with advice about disk space.
 
 use std::time::Duration;
 
@@ -14,25 +14,25 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The usual soft limit of a process, here the hard one too.
+/// The usual soft limit of a process, used here as the hard limit too.
 const DESCRIPTORS: u64 = 1024;
-/// A node keeps 256 of them.
+/// A node reserves 256 descriptors for itself.
 const CLIENTS_MAX: usize = 768;
 /// More than there are descriptors.
 const SILENT: usize = 1100;
-/// How long a connection may take to say something, and time for the look.
+/// How long a new connection may stay silent, plus time for the node's check.
 const OPENING_MAX: Duration = Duration::from_secs(10 + 2);
-/// Of one core, for a leader with silent connections: accepting in a loop takes a whole one.
+/// Maximum share of one core for a leader with silent connections. A spinning accept loop takes a whole core.
 const SHARE_MAX: f64 = 0.05;
-/// The same for a node that is not optimised. Other load can only lower a share.
+/// The same for an unoptimised node. Other load can only lower the share.
 const SHARE_UNOPTIMISED_MAX: f64 = 0.25;
-/// Large enough for a file.
+/// Large enough to be stored in its own file.
 const LARGE_BYTES: usize = 200 << 10;
 /// The preface of HTTP/2 and an empty SETTINGS frame: RFC 9113, sections 3.4 and 6.5.
 const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 async fn start(size: usize) -> anyhow::Result<Cluster> {
-    // The connections need descriptors here as well.
+    // The test process needs descriptors for the connections too.
     let highest = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: highest, maximum: highest })?;
     Cluster::start(size, Options { descriptors_max: Some(DESCRIPTORS), ..Options::default() }).await
@@ -44,17 +44,17 @@ async fn end(mut stream: TcpStream) {
     while matches!(stream.read(&mut bytes).await, Ok(1..)) {}
 }
 
-/// Connects, and says whether the node speaks HTTP/2 with us or closes the connection.
+/// Connects, and returns the stream if the node speaks HTTP/2, or `None` if it closes the connection.
 async fn greet(endpoint: &str) -> anyhow::Result<Option<TcpStream>> {
     let mut stream = TcpStream::connect(endpoint).await?;
-    // Closed before this is sent, or after.
+    // The node may close the connection before or after this write.
     let _ = stream.write_all(HELLO).await;
     let answer = timeout(HANG, stream.peek(&mut [0; 9])).await;
     let answered = matches!(answer.context("no answer, and not closed")?, Ok(1..));
     Ok(answered.then_some(stream))
 }
 
-/// Answers the pings on a greeted connection, so that the node keeps it: RFC 9113, section 6.7. Ends with it.
+/// Answers pings on a connection until it closes, so that the node keeps it open (RFC 9113, section 6.7).
 async fn answer_pings(mut stream: TcpStream) -> std::io::Result<()> {
     const PING: u8 = 6;
     const ACK: u8 = 1;
@@ -148,7 +148,7 @@ async fn without_a_free_descriptor_accepting_pauses() -> anyhow::Result<()> {
     let cluster = start(1).await?;
     let (endpoint, pid) = (cluster.endpoint(0), cluster.pid(0).context("it runs")?);
     let process = Pid::from_raw(i32::try_from(pid)?);
-    // Fewer than it has open, of which the lowest numbers are in use.
+    // Set the limit below the number of open descriptors. The lowest numbers are all in use.
     let few = Rlimit { current: Some(8), maximum: Some(DESCRIPTORS) };
     let before = prlimit(process, Resource::Nofile, few)?;
     let greeting = tokio::spawn(async move { greet(&endpoint).await });

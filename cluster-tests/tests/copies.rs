@@ -1,5 +1,5 @@
-//! Stopped clusters that are copied to new disks serve again, and trying a copy does not harm the originals.
-//! Disks that went back are noticed. // N1, N12
+//! Stopped clusters that are copied to new disks serve again, and trying a copy does not harm the originals. Disks that
+//! were rolled back are detected. // N1, N12
 
 use std::process::Command;
 
@@ -11,14 +11,14 @@ use holdfast_cluster_tests::{
     slow_elections, store_at, wait_for,
 };
 
-// No leader was ever elected among the copies, and the originals then ended as outdated.
+// Regression: the copies never elected a leader, and the originals then stopped as outdated.
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_originals()
 -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
     let (client, old) = (cluster.client(), cluster.status(0).await?.header.cluster_id);
     let mut copies = Copies::new(&cluster)?;
-    // The copy of n1 is a start older than the others, and lacks the object.
+    // The copy of n1 is one boot older than the others, and lacks the object.
     cluster.stop(0).await?;
     copy_dir(&cluster.data_dir(0), &cluster.dir().join("copy-0"))?;
     cluster.start_node(0)?;
@@ -40,7 +40,7 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     let said = wait_for("status names the missing voter", HANG, says_so).await?;
     ensure!(said.code == Some(4) && said.stderr.contains("start the originals"), "{said:?}");
 
-    // The originals come back beside them. Each copy gives way to its own.
+    // The originals restart beside the copies. Each copy stops in favour of its original.
     for index in [2, 1] {
         cluster.start_node(index)?;
         ensure!(copies.nodes[index].wait_end(HANG)?.code() == Some(8));
@@ -92,11 +92,11 @@ async fn two_old_copies_of_three_continue_with_the_data_of_the_unmoved_node() ->
     }
     cluster.start_node(2)?;
     has_forked(&cluster, &old).await?;
-    // The client of the old cluster goes on by itself.
+    // The old cluster's client switches over by itself.
     ensure!(client.state().get_object_id("before", "Test").await?.unsigned_abs() == before[0]);
     have_risen(numbers(&client, "after").await?, before)?;
 
-    // The copies need neither the flag again nor the founder.
+    // The copies no longer need the flag or the founder.
     cluster.same_state().await?;
     cluster.kill_all();
     [0, 1].into_iter().try_for_each(|index| cluster.start_node(index))?;
@@ -121,7 +121,7 @@ async fn one_moved_voter_of_two_continues_with_the_leader_that_kept_running() ->
     cluster.finish().await
 }
 
-// Both were taken back without a word.
+// Regression: both nodes were silently readmitted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -141,7 +141,7 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
     cluster.written_everywhere().await?;
     cluster.kill(leader);
     cluster.stop(follower).await?;
-    // As in a snapshot of the machine, the files that name their own place stay where they are.
+    // As with a machine snapshot, the files that record their own location stay in place.
     for entry in std::fs::read_dir(&snapshot)? {
         let name = entry?.file_name();
         if name == "CURRENT" || snapshot.join(&name).is_dir() {
@@ -155,7 +155,7 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
     cluster.finish().await
 }
 
-/// Nodes for the directories `copy-0` to `copy-2`, at new addresses. Each is told of the next one.
+/// Nodes for the directories `copy-0` to `copy-2`, at new addresses. Each is given the address of the next.
 struct Copies {
     nodes: Vec<NodeProcess>,
     endpoints: Vec<String>,
@@ -197,7 +197,7 @@ async fn numbers(client: &Client, name: &str) -> anyhow::Result<[u64; 2]> {
     Ok([id, client.locks().hold(name, &LockOptions::default()).await?.grant().token])
 }
 
-/// Whether they are from a range that the old cluster does not reach.
+/// Checks that the numbers are from a range that the old cluster never reaches.
 fn have_risen(now: [u64; 2], before: [u64; 2]) -> anyhow::Result<()> {
     ensure!(
         now.iter().zip(before).all(|(now, before)| *now > before + (1 << 40)),

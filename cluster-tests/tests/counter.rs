@@ -1,5 +1,5 @@
-//! A counter that clients increment, by comparing and setting or by having the cluster add, while the leader is
-//! killed again and again, ends at exactly the number of increments that were acknowledged.
+//! Clients increment a counter while the leader is killed repeatedly, using compare-and-set or the cluster's add. The
+//! counter must end at exactly the number of acknowledged increments.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const DOWN_FOR: Duration = millis(500);
 #[tokio::test(flavor = "multi_thread")]
 async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     let kills_min = scale(20, 3);
-    // Snapshots and purges all the time, so that kills meet them, and nodes that come back need one.
+    // Frequent snapshots and purges, so that kills interrupt them and restarted nodes need a snapshot.
     let options = Options::electing().with_short_log(scale((300, 50), (60, 10)));
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let object = cluster.client().state().get_object_id("counter", "Test").await?;
@@ -64,7 +64,7 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Of many that change one value at once, one succeeds in a round; the leader lets the others write in turn.
+/// When many callers update one value at once, only one succeeds per round. The leader lets the others write in turn.
 // S3
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
@@ -98,8 +98,8 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
     let all = count * each;
     let value = cluster.client().state().get(object, "number").await?.context("no number")?;
     ensure!(value.bytes == all.to_string().into_bytes(), "{value:?} after {all} changes");
-    // Without turns, a change takes as many runs as there are callers. The leader keeps a turn for only 5 ms,
-    // so this is a bound on time.
+    // Without turns, an update takes as many runs as there are callers. The leader reserves a turn for only 5 ms, so
+    // this bound depends on timing.
     if is_timed() {
         ensure!(runs < all * count / 4, "{runs} runs for {all} changes");
     }
@@ -111,8 +111,8 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Increments until told to stop; returns the acknowledged increments, and how often the new value
-/// was worked out.
+/// Increments until told to stop. Returns the number of acknowledged increments, and how often a new value was
+/// computed.
 async fn count(
     client: Client,
     object: i64,

@@ -1,7 +1,7 @@
-//! Every file of a node, damaged at rest at a random place: the node then has all that it acknowledged, or it
-//! says which file is damaged and what to do. It never starts with less, nor with another value. // N1
+//! Damages each file of a stopped node at a random place. The node must then either have everything it acknowledged, or
+//! name the damaged file and say what to do. It never starts with missing or wrong data. // N1
 //!
-//! Regression: one flipped bit in the log, and 786 of 1,000 acknowledged writes were left.
+//! Regression: after one flipped bit in the log, only 786 of 1,000 acknowledged writes were left.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,12 +21,12 @@ use crate::damaged_body::load_from;
 
 /// A start and its checks take a fraction of this.
 const START_MAX: Duration = Duration::from_secs(20);
-/// How long the library looks for another copy of a damaged body. There is no other node.
+/// How long the library searches for another copy of a damaged body. There is no other node.
 const LOAD_MAX: Duration = Duration::from_secs(3);
-/// Nodes that are tried at the same time.
+/// Number of nodes tested concurrently.
 const AT_ONCE: usize = 3;
 const VALUES: usize = 400;
-/// A small body and one in a file of its own.
+/// A small body, and one that is stored in its own file.
 const BODIES: [usize; 2] = [2_000, 200 << 10];
 
 /// What a node acknowledged.
@@ -84,7 +84,7 @@ impl Node {
         Ok(Kept { object, values, bodies, revision })
     }
 
-    /// Checks that it has all that was acknowledged, and goes on behind it.
+    /// Checks that the node has all acknowledged data, and continues after it.
     async fn has(&self, kept: &Kept) -> anyhow::Result<()> {
         let state = self.client.state();
         let found = state.list(kept.object).await?.into_iter().map(|item| (item.name, item.bytes));
@@ -95,7 +95,7 @@ impl Node {
             let is_served = load_from(&self.client.endpoints()[0], *id).await?.is_ok();
             match self.store(if is_served { HANG } else { LOAD_MAX }).load(*id).await {
                 Ok(tree) => ensure!(tree.root().body == *body, "another body"),
-                // One damaged body is said to be so; all else can be used.
+                // A damaged body is reported as damaged, and everything else stays usable.
                 Err(error) => ensure!(error.to_string().contains("damaged"), "{error}"),
             }
         }
@@ -120,10 +120,10 @@ pub(crate) fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Damages a file where it is used; says how.
+/// Damages a used part of a file, and returns a description of the damage.
 pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String> {
     let mut bytes = std::fs::read(file)?;
-    // The last block of a file of the log has a mark, and no records.
+    // The last block of a log file has only a mark, and no records.
     let is_log = file.extension().is_some_and(|extension| extension == "log");
     let records = if is_log { bytes.len().saturating_sub(4096) } else { bytes.len() };
     let used = bytes[..records].iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
@@ -147,7 +147,7 @@ pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String>
     Ok(format!("{how} at byte {at} of {used}"))
 }
 
-/// Whether the last error of a log names a file, or the database that it is part of, and a way out.
+/// Whether the last error in a log names the file, or its database, and a remedy.
 pub(crate) fn names(log: &str, file: &Path) -> bool {
     let (_, error) = log.rsplit_once("error[").unwrap_or_default();
     let mut names = file.iter().rev().map(|name| name.to_string_lossy());
@@ -163,11 +163,11 @@ async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
     copy_dir(image, &data)?;
     let mut random = StdRng::seed_from_u64(seed);
     let files = files(&data)?;
-    // In turn, so that a few cases reach every file.
+    // Rotate through the files, so that a few cases cover all of them.
     let file = &files[usize::try_from(seed)? % files.len()];
     let how = damage(&mut random, file)?;
     let what = format!("seed {seed}: {} {how}", file.strip_prefix(&data)?.display());
-    // It came here as a copy.
+    // The directory is a copy.
     let mut node = Node::start(&data, "--moved")?;
     let started = async {
         loop {

@@ -1,8 +1,8 @@
-//! A stored body that the disk does not return as it was written: reading it there is refused, nothing
-//! else is, other nodes serve it, it never travels in a snapshot, and the node fetches it again.
+//! A stored body is corrupted on one node's disk. That node refuses only reads of that body, never sends it in a
+//! snapshot, and fetches it again. Other nodes still serve it.
 //!
-//! Regressions: each read of such a body stopped its node, also after a restart, and named neither the
-//! object nor the file. One such body made every backup fail, although other nodes had it.
+//! Regressions: each read of such a body stopped its node, even after a restart, and named neither the object nor the
+//! file. One such body made every backup fail, although other nodes had it.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use holdfast_proto::v1::objects_client::ObjectsClient;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-/// Large enough for a file.
+/// Large enough to be stored in its own file.
 const BODY_BYTES: usize = 300 << 10;
 
 pub(crate) fn store(cluster: &Cluster, first: usize) -> ClusterStore {
@@ -28,10 +28,10 @@ pub(crate) fn body(seed: u8) -> Vec<u8> {
     noise(seed.into(), BODY_BYTES)
 }
 
-/// The file in a data directory that holds a body, whatever the library has put around it.
+/// Finds the file in a data directory that contains a body, ignoring any framing that the library added.
 fn file_of(dir: &Path, bytes: &[u8]) -> Option<PathBuf> {
     crate::damage::files(dir).ok()?.into_iter().find(|path| {
-        // One that is still being written has another name.
+        // A file that is still being written has another name.
         let is_body = path.parent().is_some_and(|dir| dir.ends_with("large"));
         is_body && path.extension().is_none() && offset(path, bytes).is_some()
     })
@@ -41,7 +41,7 @@ fn offset(file: &Path, bytes: &[u8]) -> Option<usize> {
     std::fs::read(file).ok()?.windows(bytes.len()).position(|part| part == bytes)
 }
 
-/// Changes one bit of these bytes in a file; `false` if it does not have them.
+/// Flips one bit of these bytes in a file. Returns `false` if the file does not contain them.
 pub(crate) fn flip(file: &Path, bytes: &[u8]) -> anyhow::Result<bool> {
     let Some(at) = offset(file, bytes) else { return Ok(false) };
     let mut content = std::fs::read(file)?;
@@ -65,7 +65,7 @@ async fn intact(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result
 /// Changes one bit of a body on the disk of a node, which is restarted.
 async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<PathBuf> {
     intact(cluster, index, bytes).await?;
-    // After a crash the log would write it again.
+    // After a crash, replaying the log would rewrite the body.
     cluster.stop(index).await?;
     let path = damage_at_rest(&cluster.data_dir(index), bytes)?;
     cluster.start_node(index)?;
@@ -73,7 +73,7 @@ async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result
     Ok(path)
 }
 
-/// Loads an object from one node, as a program without a library does.
+/// Loads an object from one node, as a program without a client library would.
 pub(crate) async fn load_from(endpoint: &str, id: Id) -> anyhow::Result<Result<(), Status>> {
     load(endpoint, id, false).await
 }
@@ -92,7 +92,7 @@ async fn load(endpoint: &str, id: Id, local: bool) -> anyhow::Result<Result<(), 
     }
 }
 
-/// The alarm of a node that answers, if it is raised.
+/// The node's alarm, if raised. The outer `None` means that the node does not answer.
 async fn alarm(cluster: &Cluster, index: usize) -> Option<Option<String>> {
     let alarms = cluster.status(index).await.ok()?.alarms;
     Some(alarms.into_iter().find(|alarm| alarm.starts_with("copy-damaged: ")))
@@ -132,7 +132,7 @@ async fn a_damaged_body_is_served_elsewhere_until_it_is_fetched_again() -> anyho
     cluster.wait("the alarm clears", is_cleared).await?;
     load_from(&endpoint, damaged).await??;
 
-    // A program that begins with this node gets the object, and so does a backup that knows no other node.
+    // A client that starts with this node gets the object, and so does a backup that knows no other node.
     std::fs::remove_file(intact(&cluster, hit, &body(1)).await?)?;
     ensure!(store(&cluster, hit).load(damaged).await?.root().body == body(1), "other bytes");
     std::fs::remove_file(intact(&cluster, hit, &body(2)).await?)?;

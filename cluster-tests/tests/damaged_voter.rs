@@ -1,8 +1,8 @@
-//! One of three nodes is damaged at rest while another one is late. Whatever those two agree on, and all three
-//! later, has everything that was acknowledged. // N1, N3
+//! One of three stopped nodes is damaged while another lags. Any state that those two agree on, and later all three,
+//! contains every acknowledged write. // N1, N3
 //!
-//! Regression: the damaged node and the late one elected each other, and the good copy was cut back to 141 of
-//! 200 values.
+//! Regression: the damaged node and the lagging one elected each other, and the good copy was truncated to 141 of 200
+//! values.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,13 +18,13 @@ use crate::damage::{damage, files, names};
 
 const DISK_BYTES: u64 = 2 << 30;
 const VALUES: usize = 200;
-/// How long the damaged and the late node are by themselves at most: several elections.
-/// Slow elections need five times as long.
+/// Maximum time that the damaged node and the lagging node run alone: several elections. Slow elections need five times
+/// as long.
 const ALONE_MAX: Duration = Duration::from_secs(1);
 
-/// Three nodes on one disk, as they were when they ended.
+/// Three nodes on one disk, in the state in which they stopped.
 struct Bed {
-    // Before the disk: its processes must be gone when it is unmounted.
+    // Declared before the disk, because its processes must exit before the unmount.
     cluster: Cluster,
     disk: LoopFs,
     late: usize,
@@ -135,7 +135,7 @@ impl Bed {
         let alone =
             wait_for("they lead", timed(ALONE_MAX, 5 * ALONE_MAX), || self.is_led(file, &refused))
                 .await;
-        // Mostly they wait for the third.
+        // Usually they wait for the third node.
         if let Ok(led) = alone {
             led?;
             self.compare().await.context("with the damaged and the late node alone")?;
@@ -146,8 +146,8 @@ impl Bed {
         Ok(refused.into_inner())
     }
 
-    /// Whether there is a leader; notes whether the damaged node has refused to start. An error if a node
-    /// ends in another way.
+    /// Whether there is a leader. Also records whether the damaged node refused to start. Fails if a node exits in any
+    /// other way.
     async fn is_led(&self, file: &Path, refused: &AtomicBool) -> Option<anyhow::Result<()>> {
         if let Err(ended) = self.cluster.check() {
             let said = format!("{ended:#}");
@@ -159,7 +159,7 @@ impl Bed {
         self.cluster.leader_now().await.map(|_| Ok(()))
     }
 
-    /// Checks that all that was acknowledged is there, and that revisions go on behind it.
+    /// Checks that all acknowledged data is present, and that revisions continue after it.
     async fn compare(&self) -> anyhow::Result<()> {
         let state = self.cluster.client().state();
         let found = state.list(self.object).await?.into_iter().map(|item| (item.name, item.bytes));

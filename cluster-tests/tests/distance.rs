@@ -18,7 +18,7 @@ use crate::object_store::reads;
 
 const FARTHEST_MS: u64 = 300;
 
-/// Who is far from the others.
+/// Which nodes are far from the others.
 #[derive(Clone, Copy, Debug)]
 enum Far {
     All,
@@ -62,7 +62,7 @@ async fn work(
     Ok(took)
 }
 
-/// Works through each node while the delay begins, and for a minute after. Then kills the leader.
+/// Makes calls through each node while the delay starts, and for a minute afterwards. Then kills the leader.
 async fn works_and_fails_over(far: Far, round_trip_ms: u64) -> anyhow::Result<()> {
     let cluster = Cluster::start(3, options()).await?;
     let term = cluster.status(cluster.leader().await?).await?.header.term;
@@ -123,7 +123,7 @@ int fdatasync(int fd) {
     return syscall(SYS_fdatasync, fd);
 }";
 
-/// Lets a new client write and read, each write taking at least `slow`, and counts its copies.
+/// Writes and reads with a new client, with each write taking at least `slow`, and counts its hedged attempts.
 async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> anyhow::Result<()> {
     let (leader, pairs) = (cluster.leader().await?, timed(40, 1));
     let state = cluster.client_on(leader + 1).state();
@@ -138,7 +138,7 @@ async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> 
         ensure!(began.elapsed() >= slow, "{what}: a write took only {:?}", began.elapsed());
         state.get(object, "key").await?.context("it was written")?;
     }
-    // With the session and the object.
+    // Two more calls open the session and create the object.
     let calls: u64 = 2 * pairs + 2;
     let copies = (served().await? - before).saturating_sub(calls);
     report(what, format!("{copies} copies of {calls} calls, none unknown"));
@@ -167,7 +167,8 @@ async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// A node that starts waited 300 ms for what the others have heard from it, which is less than a connection takes.
+// Regression: a starting node waited only 300 ms to learn what its peers had heard from it, which is less than
+// connecting takes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> anyhow::Result<()> {
     // TLS adds a round trip to each connection.
@@ -175,7 +176,7 @@ async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> 
     let cluster = Cluster::start(3, options).await?;
     let node = cluster.follower().await?;
     let (dir, older) = (cluster.data_dir(node), cluster.dir().join("older"));
-    // In good order, so that the state on disk names the members.
+    // Stop gracefully, so that the state on disk lists the members.
     cluster.stop(node).await?;
     copy_dir(&dir, &older)?;
     cluster.start_node(node)?;
@@ -190,7 +191,7 @@ async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> 
     cluster.finish().await
 }
 
-/// The time from the leader's end, or its freeze, to the next acknowledged write.
+/// The time from killing or freezing the leader to the next acknowledged write.
 async fn fail_over(cluster: &Cluster, freezes: bool) -> anyhow::Result<Duration> {
     let (leader, state) = (cluster.leader().await?, cluster.client().state());
     let object = state.get_object_id("fail-over", "Test").await?;
@@ -233,7 +234,7 @@ async fn near_nodes_fail_over_as_fast_as_in_the_last_release() -> anyhow::Result
     Ok(())
 }
 
-// The leader accepted, refused all writes from then on, and kept the others from electing.
+// Regression: the leader accepted the move, then refused all writes and prevented an election.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lead_is_not_moved_to_a_dead_node() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;

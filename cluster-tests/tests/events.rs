@@ -1,4 +1,4 @@
-//! All nodes come to list the same events, each once, and restarts change none of them. // H3
+//! All nodes eventually list the same events, each once, and restarts do not change them. // H3
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{Cluster, Options, http};
@@ -6,14 +6,14 @@ use holdfast_proto::peer::event::What;
 use holdfast_proto::peer::{Event, EventList};
 use prost::Message as _;
 
-/// The events in a node's file, which has them exactly; the page rounds their times.
+/// The exact events from a node's file. The page rounds their times.
 fn stored(cluster: &Cluster, index: usize) -> Option<Vec<Event>> {
     let text = std::fs::read_to_string(cluster.data_dir(index).join("EVENTS")).ok()?;
     let list = hex::decode(text.lines().find_map(|line| line.strip_prefix("list "))?).ok()?;
     Some(EventList::decode(&*list).ok()?.events)
 }
 
-/// Waits until the running nodes agree on events of which one is wanted.
+/// Waits until the running nodes agree on their events, and one of those is the wanted event.
 async fn agreed(
     cluster: &Cluster,
     what: &str,
@@ -42,7 +42,7 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
         sources.unset_master(source).await?;
         sources.set_master(source, masters.find_id(name).await?).await?;
     }
-    // Perhaps only the leader has seen it, and has yet to tell the others.
+    // Only the leader may have seen it so far.
     agreed(&cluster, "a node has joined", |it| matches!(it, What::Joined(_))).await?;
     let leader = cluster.leader().await?;
     let (id, term) = (leader as u64 + 1, cluster.status(leader).await?.header.term);
@@ -69,7 +69,7 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
     let of_members = |it: &&Event| matches!(it.what, Some(What::Joined(_) | What::Left(_)));
     ensure!(after.iter().filter(of_members).eq(before.iter().filter(of_members)), "{after:#?}");
 
-    // Alone, it has them from its file.
+    // Running alone, it reads them from its file.
     cluster.kill_all();
     cluster.start_node(leader)?;
     let shows_them = async || {

@@ -1,5 +1,4 @@
-//! Exclusive create: what makes a value runs in one place of the cluster at a time, and once for each value that
-//! comes of it.
+//! Exclusive create: only one caller in the cluster runs the callback at a time, and it takes effect once per value.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -15,7 +14,7 @@ use tokio::time::Instant;
 use crate::raw::Raw;
 
 const TTL: Duration = millis(1000);
-/// From the end of the killed creator's right to the next one's callback.
+/// Maximum time from the expiry of the killed creator's right to the next creator's callback.
 const TAKEN_OVER_MAX: Duration = millis(350);
 
 /// What the callbacks of one value did.
@@ -28,7 +27,7 @@ struct Effects {
 // S5 G4
 #[tokio::test(flavor = "multi_thread")]
 async fn callback_takes_effect_once_though_its_first_creator_dies() -> anyhow::Result<()> {
-    // The callers of one value include the one in a process of its own.
+    // The number of callers includes the one in a separate process.
     let (rounds, callers, ttl) = (scale(20, timed(3, 1)), timed(64, 16), lasting(TTL));
     let cluster = Cluster::start_three().await?;
     let object = cluster.client().state().get_object_id("exclusive", "Test").await?;
@@ -109,7 +108,7 @@ async fn call(
     Ok(created.await?)
 }
 
-// S5: a creator that was frozen does nothing once it goes on; if it does not listen, its value is refused.
+// S5: a frozen creator does nothing after it resumes. If it ignores the loss, its value is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -148,13 +147,13 @@ async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<(
     cluster.finish().await
 }
 
-// S5 S4: who fails passes the right on at once; a plain write wins; whoever waits for too long is told.
+// S5 S4: a failed creator passes the right on at once, a plain write wins, and a wait that is too long fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let [client, other] = [cluster.client_on(0), cluster.client_on(1)];
     let object = client.state().get_object_id("exclusive", "Test").await?;
-    // The longest ttl. A caller stops waiting long before a right that was not passed on runs out.
+    // Use the longest ttl, so that a caller times out long before an unreleased right would expire.
     let long = ExclusiveOptions { ttl: Duration::from_secs(60), wait: Duration::from_secs(30) };
     let began = Instant::now();
     let failed = client
@@ -183,7 +182,7 @@ async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let created = created.map_err(|error| anyhow::anyhow!("{error:?}"))?;
     ensure!(!created.created && created.value == b"plain", "{created:?}");
 
-    // A given up call gives up the right.
+    // A cancelled call gives up the right.
     let begun = Arc::new(tokio::sync::Notify::new());
     let holding = tokio::spawn({
         let (state, begun) = (client.state(), begun.clone());

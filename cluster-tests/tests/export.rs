@@ -1,5 +1,5 @@
-//! Export and import: all rows of one cluster come into an empty one under the same ids, whatever they hold.
-//! `transcripts/node/import.txt` has the files that are edited or damaged.
+//! Export and import: all rows of one cluster arrive in an empty one with the same ids, whatever they contain.
+//! `transcripts/node/import.txt` tests edited and damaged files.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 const OBJECTS: usize = 10;
 const NAMED: usize = 50;
-/// Writes on their way at a time.
+/// Number of writes in flight.
 const IN_FLIGHT: usize = 64;
 
 // S7 G11
@@ -45,7 +45,7 @@ async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()>
         ),
     );
 
-    // Once more changes nothing, also from stdin.
+    // Importing again changes nothing, also from stdin.
     let repeated = to.ok(&importing)?;
     ensure!(repeated.contains(&format!("imported  0 rows, {all} were there")), "{repeated}");
     let piped =
@@ -59,7 +59,7 @@ async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()>
     to.finish().await
 }
 
-/// Masters, change sources, objects and so many values, of all sorts; some of it leased and claimed.
+/// Creates masters, change sources, objects and `values` assorted values, with some leases and claims.
 async fn fill(client: &Client, values: usize) -> anyhow::Result<()> {
     let (state, sources) = (client.state(), client.change_sources());
     for nth in 0..NAMED {
@@ -90,13 +90,13 @@ fn value(nth: usize, values: usize) -> Vec<u8> {
         0 => Vec::new(),
         1 => vec![0xff, 0, 0x80, b'\n'],
         2 => "{\"text\": \"\\ud800 \u{1f600} \u{0}\n\"}".into(),
-        // The largest, but only a few: one for each 2,500 values, up to four.
+        // Only a few values of the largest size: one per 2,500 values, up to four.
         3 if nth / 100 < (values / 2_500).min(4) => vec![0x01; 1 << 20],
         _ => format!("{{\"rev\": {nth}, \"pad\": \"{}\"}}", "x".repeat(150)).into_bytes(),
     }
 }
 
-/// S7 S1: whatever is made later gets ids above all that were imported.
+/// S7 S1: later rows get ids above all imported ones.
 async fn ids_go_on_above(from: &Client, to: &Client) -> anyhow::Result<()> {
     let mut highest = [0; 3];
     let mut export = from.state().export().await?;
@@ -128,7 +128,7 @@ async fn ids_go_on_above(from: &Client, to: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The lines between the first, which says where they are from, and the last, which sums them up.
+/// The lines of a file, without the header in the first line and the summary in the last.
 fn body(file: &Path) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(file)?;
     let (_, rest) = text.split_once('\n').context("a first line")?;

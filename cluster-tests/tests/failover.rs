@@ -1,4 +1,4 @@
-//! How long writes stop when the leader goes: killed, stopped in good order, or with all the others.
+//! How long writes stop when the leader is killed, stopped gracefully, or stopped with all other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()>
     ensure!(keys == 2 * kills, "{keys} of {} acknowledged writes are there", 2 * kills);
     let took = Percentiles::of(took);
     report("leader kill -9: kill to first acknowledged write", &took);
-    // Less than the shortest election time-out: the others see that its process has ended.
+    // Less than the shortest election time-out, because the others notice that its process has exited.
     ensure!(took.median() < bound(millis(100)), "{took}");
     ensure!(took.worst() < bound(Duration::from_secs(1)), "{took}");
     cluster.finish().await
@@ -66,13 +66,13 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
         took.push(connected);
         lags.push(connected.saturating_sub(elected - frozen));
         new.push(first);
-        // It believes that it leads: what it is asked now must not come from its old state.
+        // It still believes that it leads, but must not answer from its old state.
         cluster.resume(leader)?;
         let read = cluster.client_only(leader).state().get(object, "after").await?;
         let read = read.context("an acknowledged write is gone")?.bytes;
         ensure!(read == round.to_string().into_bytes(), "a stale read from the old leader");
         cluster.settled().await?;
-        // A freeze counts as one long round trip, and two among the last three delay elections.
+        // A freeze counts as one long round trip, and two among the last three round trips would delay elections.
         tokio::time::sleep(millis(timed(3000, 0))).await;
     }
     let [took, lags, new] = [took, lags, new].map(Percentiles::of);
@@ -86,7 +86,7 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Waits until another one of three nodes says that it leads; returns when that was.
+/// Waits until another of the three nodes claims to lead, and returns that time.
 async fn successor(cluster: &Cluster, old: usize) -> anyhow::Result<Instant> {
     let began = Instant::now();
     loop {
@@ -169,7 +169,7 @@ async fn all_nodes_down_and_up_again() -> anyhow::Result<()> {
         cluster.kill_all();
         let started = Instant::now();
         (0..cluster.size()).try_for_each(|node| cluster.start_node(node))?;
-        // A client of its own: one that was there before avoids nodes that were gone for a while.
+        // Use a new client, because an existing one avoids recently failed nodes for a while.
         let state = cluster.client().state();
         state.set(object, &format!("{round}-again"), "1").await?;
         took.push(started.elapsed());
@@ -206,7 +206,7 @@ async fn write_all_the_time(
     Ok(done)
 }
 
-/// Waits until so many more writes have been acknowledged.
+/// Waits until `count` more writes have been acknowledged.
 async fn more(seen: &watch::Receiver<u64>, count: u64) -> anyhow::Result<()> {
     let mut seen = seen.clone();
     let goal = *seen.borrow() + count;

@@ -1,5 +1,5 @@
-//! The power is cut under processes that save into a directory: every tree that was acknowledged is there
-//! afterwards, and no part of any other. // P1 P3
+//! The power is cut while processes save into a directory. Afterwards every acknowledged tree exists, and no tree
+//! exists in part. // P1 P3
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,9 +14,9 @@ use holdfast_cluster_tests::{report, scale};
 /// Sparse: only what is written takes space.
 const DISK_BYTES: u64 = 1 << 30;
 const SAVERS: usize = 3;
-/// Trees of each saver; never all of them before the cut.
+/// Trees per saver, more than it can save before the cut.
 const ROUNDS: usize = 1000;
-/// Acknowledgements before a cut; the file system has room for about a thousand files.
+/// Acknowledgements before a cut. The file system has space for about a thousand files.
 const ACKS: usize = 45;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +55,7 @@ async fn acknowledged_trees_survive_power_cuts() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lets savers run until so many trees are acknowledged, cuts the power under them, and says which were.
+/// Runs savers until enough trees are acknowledged, cuts the power, and returns the acknowledged trees.
 async fn save_until(
     acks: usize,
     path: &Path,

@@ -1,5 +1,5 @@
-//! Nodes as a unit file starts them: what probes and the service manager hear, and what becomes of a member that
-//! lacks its disk or its address. // N1 N10
+//! Nodes started by a unit file: what probes and the service manager see, and what happens to a member without its disk
+//! or its address. // N1 N10
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use holdfast_cluster_tests::{
 
 const MOUNTED: &str = "is the disk mounted?";
 
-/// Starts node `index` as its unit does: without its id, and with these flags. It must be refused, and the service
-/// manager must not hear that it has started.
+/// Starts node `index` as its unit does: without its id, and with these flags. The start must be refused, without
+/// notifying the service manager of success.
 fn refused(
     cluster: &Cluster,
     index: usize,
@@ -53,7 +53,8 @@ fn wipe(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(cluster.data_dir(index))?)
 }
 
-/// Takes the disk of node `index` away, and tries each way to start it. `unit` is the code of its usual start.
+/// Removes the disk of node `index`, and tries each way to start it. `unit` is the error code expected from its usual
+/// start.
 fn without_its_disk(cluster: &Cluster, index: usize, unit: &str) -> anyhow::Result<()> {
     let (dir, others) = (cluster.data_dir(index), cluster.endpoints().join(","));
     let join = ["--join", &others];
@@ -183,7 +184,7 @@ fn a_member_without_its_address_says_so() -> anyhow::Result<()> {
         for more in [&[][..], &["--join", &first.endpoint()]] {
             ends_with(&second.holdfast(&[&serve[..], more].concat())?, "bad-config", &flag)?;
         }
-        // An address that was given may be meant.
+        // An explicitly given address may be intentional, so it only causes a warning.
         let given =
             format!("holdfast {} --client-addr 127.0.0.1:7490 >given 2>&1 &", serve.join(" "));
         let until =

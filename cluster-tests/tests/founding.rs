@@ -1,4 +1,4 @@
-//! A cluster is founded once, by a command of its own; a start never founds one. // N1
+//! A cluster is founded once, by a dedicated command. Starting a node never founds one. // N1
 
 use std::fs;
 
@@ -24,7 +24,7 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
     form()?.refused(9, "cluster-exists", &format!("n1 of cluster {cluster_id}"))?;
 
     let mut node = NodeProcess::new(args.clone(), Vec::new(), &temp.path().join("log"))?;
-    // The first start begins the cluster, the next one goes on in it.
+    // The first start initialises the cluster, and the next one continues it.
     for start in 1..=2 {
         node.start()?;
         let asked = Client::connect(ClientConfig::new([client.clone()]));
@@ -36,7 +36,7 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
         node.kill();
     }
 
-    // What is left of a node is no place for another one.
+    // A directory with the remains of a node cannot be used for another.
     fs::remove_file(dir.join("IDENTITY"))?;
     serve()?.refused(8, "bad-identity", "restore IDENTITY")?;
     form()?.refused(8, "bad-identity", "restore IDENTITY")?;

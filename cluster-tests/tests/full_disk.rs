@@ -1,4 +1,4 @@
-//! No allowed call ends a cluster on small disks, and a node starts on a disk without a free byte. // G9
+//! No permitted call can bring down a cluster on small disks, and a node can start on a completely full disk. // G9
 
 use std::fs::File;
 
@@ -29,7 +29,7 @@ impl Values {
         Ok(Values { client, object })
     }
 
-    /// Writes a value that differs in each round; false if the disks are full.
+    /// Writes a value that differs in each round. Returns false if the disks are full.
     async fn set(&self, nth: u32, round: u32) -> anyhow::Result<bool> {
         let value = round.to_le_bytes().repeat(VALUE_BYTES / 4);
         match self.client.state().set(self.object, &nth.to_string(), value).await {
@@ -46,7 +46,7 @@ impl Values {
     }
 }
 
-/// Takes all free space.
+/// Uses up all free space.
 fn fill(disk: &LoopFs) -> anyhow::Result<()> {
     let file = File::options().create(true).append(true).open(disk.path().join("filler"))?;
     // Blocks that were just freed count only after a sync.
@@ -64,7 +64,7 @@ fn fill(disk: &LoopFs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes all inodes.
+/// Uses up all inodes.
 fn fill_inodes(disk: &LoopFs) -> anyhow::Result<()> {
     let inodes = rustix::fs::statvfs(disk.path())?.f_favail;
     (0..inodes).try_for_each(|nth| File::create(disk.path().join(nth.to_string())).map(drop))?;
@@ -114,7 +114,7 @@ async fn overwrites_leave_room_for_masters_and_deletes() -> anyhow::Result<()> {
     let figures = format!("{written} of {tried} on {count} values; at least {least_free} MiB free");
     report("overwrites on full disks", figures);
 
-    // Deleting is the way out, without an operator's help.
+    // Deleting frees space, without an operator's help.
     for nth in 0..count {
         values.delete(nth).await?;
     }
@@ -135,7 +135,7 @@ async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
         ensure!(values.set(nth, 0).await?, "there is room");
     }
     wait_for_ballast(&cluster).await?;
-    // Whatever has filled the disk also takes what the first start leaves.
+    // Fill the disk twice, to also take the space that the first start frees.
     for nth in 0..2 {
         cluster.kill(0);
         fill(disk)?;
@@ -158,7 +158,7 @@ async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
 /// Regression: with a restart after every 100 MB, nothing was ever purged.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_keeps_its_limit_across_restarts() -> anyhow::Result<()> {
-    /// 128 MiB before the snapshot that a node begins with, and the rest of the first and the last file.
+    /// 128 MiB before the node's initial snapshot, plus the rest of the first and the last file.
     const LOG_BYTES_MAX: u64 = (128 + 2 * 8) << 20;
     let cluster = Cluster::start(1, Options::default()).await?;
     let values = Values::of(&cluster).await?;

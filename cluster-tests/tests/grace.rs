@@ -1,5 +1,5 @@
-//! A lease with a grace: it goes soon after its holder's connection, stays when nodes come and go, and
-//! its holder knows in time.
+//! A lease with a grace period expires soon after its holder's connection breaks. It survives node restarts, and its
+//! holder learns of a loss in time.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
-/// From the end of a lease to the grant at its heir.
+/// Maximum time from the expiry of a lease to the heir's grant.
 const TAKE_OVER_MAX: Duration = millis(350);
 
-/// Far longer than a test waits: a lease that ends sooner has been shrunk.
+/// Far longer than a test waits, so a lease that ends sooner was shortened.
 fn ttl() -> Duration {
     timed(Duration::from_secs(60), LONG_TTL)
 }
@@ -81,7 +81,7 @@ async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Res
         cluster.settled().await?;
         ensure!(kept.holder.is_live(), "lost while n{node} was killed and started");
     }
-    // Not a wait for something: the time in which a lease that was shrunk would end.
+    // A deliberate sleep: a shortened lease would expire in this time.
     tokio::time::sleep(grace + millis(500)).await;
     kept.end().await?;
     report("all nodes stopped, then killed, one by one, under a lease with a grace", "kept");
@@ -99,13 +99,13 @@ async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()
     let kept = Kept::begin(&cluster.client(), &behind, grace).await?;
     for round in 0..scale(6, 1) {
         for (nth, proxy) in proxies.iter().enumerate() {
-            // Both ways to be cut off: refused, and into nothing.
+            // Test both kinds of cut: refused connections, and a silent stall.
             if (nth + round) % 2 == 0 {
                 proxy.cut().await?
             } else {
                 proxy.stall()
             }
-            // Not a wait for something: a lease that hung on this connection would end meanwhile.
+            // A deliberate sleep: a lease still tied to this connection would expire in this time.
             tokio::time::sleep(grace + millis(500)).await;
             ensure!(kept.holder.is_live(), "round {round}: lost with its connection to n{nth}");
             if (nth + round) % 2 == 0 { proxy.heal().await? } else { proxy.pass() }
@@ -135,13 +135,14 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         attached(&owner, grace).await?;
         for (nth, proxy) in proxies.iter().enumerate() {
             if nth > 0 {
-                // Not a wait for something: the holder moves on, and is cut off again on its way.
+                // A deliberate sleep: the holder is cut off again while it moves to another node.
                 tokio::time::sleep(millis(round as u64 % 7)).await;
             }
             match round % 3 {
                 0 => proxy.cut().await?,
                 1 => proxy.stall(),
-                // One way only. In the other way its renewals arrive, and it alone does not know.
+                // Stall only this direction. With the other one stalled, its renewals would still arrive without its
+                // knowledge.
                 _ => proxy.up(holdfast_cluster_tests::Flow::Stall),
             }
         }
@@ -158,8 +159,8 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
             "round {round}: {:?} late",
             lost_at.since(granted_at)
         );
-        // A stalled connection is silent for the grace before its node shrinks the lease; the first third of one
-        // more goes to a renewal that was on its way.
+        // A node shortens the lease only after a stalled connection has been silent for the grace period. A renewal in
+        // flight can add a third of another grace period.
         let took = granted_at.since(cut);
         ensure!(took <= bound(grace * 5 / 2), "round {round}: granted {took:?} after the last cut");
         leads.push(granted_at.since(lost_at));
@@ -200,7 +201,7 @@ async fn a_node_has_4096_attached_leases_and_no_more() -> anyhow::Result<()> {
 /// The two ends of a stream.
 type Attached = (mpsc::Sender<v1::AttachLeaseRequest>, Streaming<v1::AttachLeaseResponse>);
 
-/// A stream about some lease, once its first message was answered.
+/// Opens an attachment stream for some lease, and waits for its first answer.
 async fn attach(channel: &Channel, namespace: &str, silence_ms: u32) -> Result<Attached, Status> {
     let namespace = namespace.to_owned();
     let first = v1::AttachLeaseRequest { namespace, lease_id: 7, renewal: 3, silence_ms };
@@ -216,13 +217,13 @@ async fn attach(channel: &Channel, namespace: &str, silence_ms: u32) -> Result<A
     Ok((sender, answers))
 }
 
-/// A holder that is to keep its lease, and what shows whether it did.
+/// A holder that must keep its lease, and the means to check that it did.
 struct Kept {
     holder: LeaseHolder,
-    /// Through a client that nothing happens to.
+    /// A client that no fault affects.
     client: Client,
     source: i64,
-    /// It rises with every grant, so that an interruption shows.
+    /// The token rises with every grant, so it reveals an interruption.
     token: u64,
 }
 
@@ -235,7 +236,7 @@ impl Kept {
         Ok(Kept { holder, client: client.clone(), source, token })
     }
 
-    /// The claim is still the first one, and has never been away.
+    /// Checks that the original claim was held without interruption.
     async fn end(self) -> anyhow::Result<()> {
         self.holder.check()?;
         let sources = self.client.change_sources();
@@ -256,7 +257,7 @@ async fn with_grace(client: &Client, name: &str, grace: Duration) -> anyhow::Res
     }
 }
 
-/// Waits until a node has answered the holder: from then on the end of its lease is the grace's.
+/// Waits until a node has answered the holder. From then on, the grace period determines the lease's expiry.
 pub(crate) async fn attached(holder: &LeaseHolder, grace: Duration) -> anyhow::Result<()> {
     let first = wait_for("a node is told", HANG, || async {
         let until = holder.lost_at();

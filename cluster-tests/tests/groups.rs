@@ -1,4 +1,4 @@
-//! Groups of change sources: whoever owns one member owns all, whoever is killed meanwhile.
+//! Groups of change sources: the owner of one member owns all, even while owners and leaders are killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use holdfast_cluster_tests::{
 const GROUPS: usize = 3;
 const MEMBERS: usize = 4;
 
-/// Who owns something: the master and the token.
+/// An owner, as master and token.
 type Owner = Option<(i64, u64)>;
 
-/// What a watch says of every group, change by change.
+/// Tracks every group through the changes of a watch.
 // C7 C4 C5 W1
 struct Seen {
     members: BTreeMap<String, BTreeSet<i64>>,
@@ -28,8 +28,8 @@ struct Seen {
 }
 
 impl Seen {
-    /// Takes in all changes of one revision: of a group, either no member is among them, or all are, with one
-    /// owner; it has passed from nobody to somebody or back, and its tokens rise.
+    /// Checks all changes of one revision. A group's members must change together, to one owner. The group must go from
+    /// unowned to owned or back, and its tokens must rise.
     fn take_in(&mut self, changes: &[Change]) -> anyhow::Result<()> {
         let mut changed: BTreeMap<&str, Vec<(i64, Owner)>> = BTreeMap::new();
         for change in changes {

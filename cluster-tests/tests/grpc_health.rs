@@ -1,7 +1,7 @@
-//! The gRPC health service says what `/readyz` says, for the node and for each service by name. Reflection
-//! describes them all.
+//! The gRPC health service agrees with `/readyz`, for the node and for each service by name. Reflection describes all
+//! services.
 //!
-//! Regression: it said SERVING where `/readyz` answered 503, and knew no service by name. Reflection did not speak
+//! Regression: it said SERVING where `/readyz` answered 503, and knew no service by name. Reflection did not support
 //! v1alpha, and did not list the health service.
 
 use std::time::Duration;
@@ -58,7 +58,7 @@ async fn health_and_readyz_agree_for_every_service() -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let left = cluster.follower().await?;
     let mut health = health(&cluster, left).await?;
-    // A watch begins with the last look that the node took, perhaps before it had heard from the leader.
+    // A watch starts with the node's last health check, which may predate its contact with the leader.
     let mut first = health.watch(of("")).await?.into_inner();
     while next(&mut first).await? != ServingStatus::Serving {}
     let mut watches = Vec::new();

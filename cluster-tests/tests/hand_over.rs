@@ -1,9 +1,9 @@
-//! A leader that is told to stop hands its lead over, and linearizable reads go on, at the other nodes and
-//! for those who were reading at the leader.
+//! A leader that is told to stop hands over leadership. Linearizable reads continue, both on the other nodes and for
+//! clients of the leader.
 //!
-//! Regression: a stopping node closed its peer port first. The next leader could not tell it what was
-//! committed, and reads that were still open there waited for a second, longer than after `kill -9`. And the
-//! node that had just come back was sent its entries up to two seconds late, so that reads there waited.
+//! Regression: a stopping node closed its peer port first, so the next leader could not tell it what was committed. Its
+//! pending reads then waited for a second, longer than after `kill -9`. Also, a just-restarted node got its entries up
+//! to two seconds late, which delayed its reads.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep};
 const READ_MAX: Duration = millis(100);
 /// How long a node may take to stop.
 const STOP_MAX: Duration = Duration::from_secs(5);
-/// At each node: enough that some reads are open whenever the leader stops.
+/// Readers per node: enough that some reads are pending whenever the leader stops.
 const READERS: usize = 4;
 
-/// Reads one value again and again until it is told to stop, and gives how long each read took.
+/// Reads one value repeatedly until told to stop, and returns each read's latency.
 fn read_on(
     state: State,
     object: i64,
@@ -57,7 +57,7 @@ async fn reads_go_on_while_the_leader_stops() -> anyhow::Result<()> {
         let mut readers = Vec::new();
         for index in (0..3).cycle().take(3 * READERS) {
             let state = cluster.client_on(index).state();
-            // Connected before the leader stops.
+            // Connect before the leader stops.
             state.get(object, "key").await?;
             readers.push((usize::from(index == leader), state));
         }

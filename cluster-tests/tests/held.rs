@@ -1,5 +1,5 @@
-//! Calls that are held while there is no leader: so many of one connection, and so many bytes; those
-//! that were held are carried out once there is a leader again. // G3, G9
+//! Calls are held while there is no leader, up to a limit per connection and a limit in bytes. Held calls are executed
+//! once there is a leader again. // G3, G9
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,14 +20,14 @@ use tonic_types::StatusExt as _;
 use crate::metrics::Exposition;
 use crate::raw::Raw;
 
-/// How many bytes of calls a node holds at most.
+/// Maximum bytes of calls that a node holds.
 const HELD_BYTES_MAX: u64 = 64 << 20;
-/// So many calls with such values fit in, and not one more.
+/// Exactly this many calls with large values fit into the limit.
 const LARGE_CALLS: u64 = 64;
 const LARGE_VALUE_BYTES: usize = (1 << 20) - 512;
-/// Calls in flight on one connection at most.
+/// Maximum calls in flight on one connection.
 const CALLS_PER_CONNECTION_MAX: u64 = 256;
-/// Far longer than a node takes to say how it is.
+/// Far longer than a status call takes.
 const NO_ANSWER_WITHIN: Duration = millis(500);
 
 /// A node that is left without a leader, and a connection to it with a session.
@@ -62,7 +62,7 @@ impl Left {
         Ok(Left { cluster, node, away, channel, session, object })
     }
 
-    /// A write that is held, of a session with as many undecided ones as there may be.
+    /// Makes a write that will be held. It reports all earlier writes of its session as undecided.
     fn write(
         &mut self,
         value_bytes: usize,
@@ -86,7 +86,7 @@ impl Left {
         value("waiting_calls").zip(value("waiting_bytes"))
     }
 
-    /// Waits until so many are held; returns their bytes.
+    /// Waits until this many calls are held, and returns their bytes.
     async fn all_held(&self, calls: u64) -> anyhow::Result<f64> {
         let what = format!("{calls} calls are held");
         let held = async || self.held().await.filter(|(held, _)| *held == calls as f64);
@@ -105,7 +105,7 @@ async fn at_the_limit_of_held_bytes_and_one_beyond() -> anyhow::Result<()> {
     for _ in 0..LARGE_CALLS {
         calls.push(left.write(LARGE_VALUE_BYTES));
     }
-    // None of them has an answer meanwhile.
+    // No call is answered in the meantime.
     let bytes = tokio::select! {
         bytes = left.all_held(LARGE_CALLS) => bytes?,
         answer = calls.next() => anyhow::bail!("one was answered: {answer:?}"),
@@ -144,7 +144,7 @@ async fn at_the_limit_of_calls_of_one_stream_and_one_beyond() -> anyhow::Result<
     });
     requests.unbounded_send(v1::ExchangeRequest { calls: calls.collect() })?;
     left.all_held(CALLS_PER_CONNECTION_MAX).await?;
-    // This one is answered without a leader, and only once one of them is.
+    // This call needs no leader, but must wait until a held call is answered.
     let beyond = piped(0, "Cluster/Status", &v1::StatusRequest {});
     requests.unbounded_send(v1::ExchangeRequest { calls: vec![beyond] })?;
     let early = tokio::time::timeout(NO_ANSWER_WITHIN, answers.message()).await;
@@ -216,7 +216,7 @@ async fn at_the_limit_of_calls_of_one_connection_and_one_beyond() -> anyhow::Res
     let last = tokio::select! {
         held = left.all_held(CALLS_PER_CONNECTION_MAX - 1) => {
             held?;
-            // One more has its answer at once.
+            // One more call is still answered at once.
             same.status(v1::StatusRequest {}).await?;
             left.write(1)
         }
@@ -230,7 +230,7 @@ async fn at_the_limit_of_calls_of_one_connection_and_one_beyond() -> anyhow::Res
     let mut beyond = tokio::spawn(async move { same.status(v1::StatusRequest {}).await });
     let early = tokio::time::timeout(NO_ANSWER_WITHIN, &mut beyond).await;
     ensure!(early.is_err(), "one beyond the limit was answered: {early:?}");
-    // It waits in its connection, and nobody else does.
+    // It blocks only its own connection.
     let mut other = ClusterClient::new(connect(&left.cluster.endpoint(left.node)).await?);
     other.status(v1::StatusRequest {}).await?;
 

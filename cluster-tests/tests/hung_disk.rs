@@ -1,7 +1,6 @@
-//! Disks that hang, and disks without inodes: who leads then, what goes on, and who says so. // N9
+//! Hung disks, and disks without free inodes: which node leads, what keeps working, and how it is reported. // N9
 //!
-//! A disk hangs here as one does whose controller is stuck: each write and sync waits until the file
-//! system is thawed.
+//! A disk hangs here as if its controller were stuck: every write and sync blocks until the file system is thawed.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,11 +19,11 @@ use tokio::time::Instant;
 use crate::metrics::Exposition;
 
 const DISK: u64 = 1 << 30;
-/// A second until the write hangs, and an election.
+/// One second to detect the hung write, plus an election.
 const MOVED_WITHIN: Duration = millis(2_000);
-/// Ten seconds without a write that hangs, and a look.
+/// Ten seconds without a hung write, plus one poll.
 const ALARM_OVER_WITHIN: Duration = millis(11_500);
-/// As long as a node that waits for its disk holds a read, and an answer elsewhere.
+/// The time for which a node with a hung disk holds a read, plus an answer from another node.
 const READ_MAX: Duration = millis(300);
 /// Longer than a leader takes to hand over.
 const STAYS_FOR: Duration = millis(3_000);
@@ -32,8 +31,8 @@ const STAYS_FOR: Duration = millis(3_000);
 const FLOOR_INODES: u64 = 2048 + 64;
 const INODES: u32 = 8_192;
 
-/// Three nodes, the first of which have the given disks; n1 leads. Clients stay with the nodes that they
-/// are told of.
+/// Starts three nodes, with the given disks for the first ones and n1 as leader. Clients stay with the nodes that they
+/// are given.
 async fn start(disks: &[LoopFs]) -> anyhow::Result<(Cluster, TempDir)> {
     let others = tempfile::tempdir()?;
     let data_dir = |node: usize| match disks.get(node) {
@@ -48,7 +47,8 @@ async fn start(disks: &[LoopFs]) -> anyhow::Result<(Cluster, TempDir)> {
     Ok((cluster, others))
 }
 
-/// Waits until `holdfast status` exits with 6 and prints all these texts. It leaves out a node that answers late.
+/// Waits until `holdfast status` exits with 6 and prints all these texts. It must be polled, because it omits a node
+/// that answers late.
 async fn status_says(cluster: &Cluster, texts: &[&str]) -> anyhow::Result<()> {
     let says = async || {
         let ended = cluster.command(&["status"]).ok()?;
@@ -71,7 +71,7 @@ async fn wait_until_slow(cluster: &Cluster, index: usize) -> anyhow::Result<Stri
     .await
 }
 
-/// A program that writes one value after the other, each under its own name.
+/// A client that writes values in sequence, each under a new name.
 struct Writer {
     state: State,
     object: i64,
@@ -100,7 +100,7 @@ impl Writer {
         Ok(Writer { state, object, task })
     }
 
-    /// Waits for its end, looks for all that was acknowledged, and returns how long each write took.
+    /// Waits for the writer to end, checks all acknowledged writes, and returns their latencies.
     async fn finish(self) -> anyhow::Result<Percentiles> {
         let took = self.task.await??;
         let keys = self.state.list(self.object).await?.len();
@@ -109,8 +109,8 @@ impl Writer {
     }
 }
 
-// The leader kept its lead for as long as its disk hung, and everything said that it was well; once 64 MiB
-// waited for the disk, no write was answered any more.
+// Regression: the leader stayed leader while its disk hung, and was reported as healthy. Once 64 MiB were waiting for
+// the disk, writes went unanswered.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<()> {
     let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
@@ -125,7 +125,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
     ] {
         writers.push(Writer::start(&client, name, stopped.clone()).await?);
     }
-    // Begins with n1, and knows the others.
+    // This client starts with n1, and knows the other nodes.
     let reader = cluster.client_on(0).state();
     let read = reader.get_object_id("read", "Test").await?;
     reader.set(read, "key", "1").await?;
@@ -145,7 +145,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
     ensure!(shown.value("holdfast_disk_wait_seconds").is_some_and(|waits| waits >= 1.0));
     ensure!(shown.value(r#"holdfast_alarm{name="disk-slow"}"#) == Some(1.0));
 
-    // It does not come back to lead while its disk hangs, and reads go elsewhere.
+    // It does not lead again while its disk hangs, and reads go to other nodes.
     let until = Instant::now() + scale(2 * STAYS_FOR, STAYS_FOR);
     while Instant::now() < until {
         let leader = cluster.leader_now().await;
@@ -156,7 +156,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
         ensure!(alarms(&cluster, 1).await?.is_empty() && alarms(&cluster, 2).await?.is_empty());
         tokio::time::sleep(millis(timed(0, 100))).await;
     }
-    // W1: a waiter there would never learn of its grant.
+    // W1: a waiter on that node would never learn of its grant.
     let has_ended = async || (cluster.status(0).await.ok()?.watches == 0).then_some(());
     cluster.wait("n1 ends its watches", has_ended).await?;
     drop(frozen);
@@ -187,7 +187,8 @@ async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> 
 
     let follower = disks[1].freeze()?;
     if !is_timed() {
-        // Two freezes may be seconds apart here, and a leader whose disk hangs alone rightly hands over.
+        // In an untimed run the two freezes may be seconds apart, and a leader rightly hands over if only its own disk
+        // hangs.
         state.set(object, "first", "1").await?;
         wait_until_slow(&cluster, 1).await?;
     }
@@ -213,10 +214,10 @@ async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> 
     cluster.finish().await
 }
 
-/// More than the files that a node has for a moment only, such as `HEARD.new`.
+/// More than the number of a node's short-lived files, such as `HEARD.new`.
 const PASSING_FILES: u64 = 8;
 
-/// Makes empty files until only so many more can be made.
+/// Creates empty files until only `leave` inodes are free.
 fn use_inodes_up(disk: &LoopFs, leave: u64) -> anyhow::Result<PathBuf> {
     let ballast = disk.path().join("ballast");
     std::fs::create_dir(&ballast)?;
@@ -227,7 +228,7 @@ fn use_inodes_up(disk: &LoopFs, leave: u64) -> anyhow::Result<PathBuf> {
     Ok(ballast)
 }
 
-// A node without inodes stopped, and said that it needed bytes.
+// Regression: a node without inodes stopped, and reported a lack of bytes.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Result<()> {
     let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
@@ -246,7 +247,7 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
     state.set(object, "more", large.clone()).await.context("the other two have inodes")?;
 
     let second = use_inodes_up(&disks[1], FLOOR_INODES - PASSING_FILES)?;
-    // A value that is there already does not grow.
+    // Rewriting an existing value is not growth, so use new names.
     let mut news = 0;
     let refused = wait_for("growth is refused", bound(MOVED_WITHIN), || {
         news += 1;
@@ -260,9 +261,9 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
         "{refused}"
     );
     status_says(&cluster, &["disk-low: ", "inodes are free on the disk"]).await?;
-    // At full scale more large values than inodes are left: each is a file of the log for a while.
+    // At full scale, write more large values than there are free inodes. Each is a log file for a while.
     for round in 0..scale(2_500_u32, 40) {
-        // A set of the value that is already there would never reach the log.
+        // Setting an unchanged value would never reach the log.
         let (key, mut value) = (format!("value-{}", round % 20), large.clone());
         value[..4].copy_from_slice(&round.to_le_bytes());
         state.set(object, &key, value).await.with_context(|| format!("round {round}"))?;

@@ -1,5 +1,5 @@
-//! A data directory is one node's of one cluster, in one place, used by one process: everything
-//! else is refused, and each refusal says what to do. // N1
+//! A data directory belongs to one node of one cluster, in one location, and is used by one process. Anything else is
+//! refused with advice on what to do. // N1
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,15 +20,15 @@ async fn a_wiped_directory_under_an_old_id_is_refused() -> anyhow::Result<()> {
     cluster.kill(follower);
     std::fs::remove_dir_all(cluster.data_dir(follower))?;
 
-    // As a supervisor would start it again: the node itself sees that it has no cluster.
+    // Restart it as a supervisor would. The node itself sees that it has no cluster.
     let ended = cluster.serve_until_end(follower, &[])?;
     refused(&ended, "no-cluster-here", 2, &["--join", "remove it from the cluster"])?;
 
-    // As at its first start: the leader sees that this is another directory.
+    // Start it as if for the first time. The leader sees that this is a different directory.
     let join = || cluster.serve_until_end(follower, &["--join", &cluster.endpoints().join(",")]);
     let remove = format!("holdfast members remove n{}", follower + 1);
     refused(&join()?, "wiped-directory", 8, &[&remove, "--node-id"])?;
-    // And again: the refused directory has not become a good one.
+    // A second try is refused too.
     refused(&join()?, "wiped-directory", 8, &[&remove])?;
 
     cluster.written_everywhere().await?;
@@ -72,7 +72,7 @@ async fn a_directory_of_another_cluster_is_refused() -> anyhow::Result<()> {
     let members = other.client().cluster().members().await?.members.len();
     ensure!(members == 1, "the other cluster has {members} members");
 
-    // With its own cluster it goes on.
+    // It still works with its own cluster.
     cluster.start_node(follower)?;
     cluster.settled().await?;
     other.finish().await?;
@@ -87,7 +87,7 @@ async fn a_second_process_on_one_directory_is_refused() -> anyhow::Result<()> {
         let pid = cluster.pid(index).context("it runs")?.to_string();
         let ended = cluster.serve_until_end(index, &[])?;
         refused(&ended, "data-dir-in-use", 9, &[&pid, "--data-dir"])?;
-        // Not even with other ports, or as a new cluster.
+        // It is refused even with other ports, or as a new cluster.
         let ended =
             run_holdfast(&serve_args(&cluster.data_dir(index), &ports, &["--form"]), &[], HANG)?;
         refused(&ended, "data-dir-in-use", 9, &[&pid])?;
@@ -102,7 +102,7 @@ async fn a_copied_directory_is_refused() -> anyhow::Result<()> {
     let ports = ports::reserve(2)?;
     let follower = cluster.follower().await?;
     let copy = cluster.dir().join("copy");
-    // First beside the running original, then of a stopped one: the node sees it either way.
+    // Copy a running node, then a stopped one. The node detects the copy either way.
     for is_running in [true, false] {
         if !is_running {
             cluster.kill(follower);
@@ -126,10 +126,10 @@ async fn a_copy_started_as_moved_beside_its_original_is_refused() -> anyhow::Res
     {
         let copy = cluster.dir().join(name);
         copy_node(&cluster, index, &copy)?;
-        // Whatever it is told, and however often.
+        // It is refused with any flags, and on every try.
         for more in [&["--moved"][..], &[], &["--moved"]] {
             let ended = run_holdfast(&serve_args(&copy, &ports, more), &[], HANG)?;
-            // It lacks something already, or its original is found alive.
+            // Either the copy is already outdated, or its original is found alive.
             let is_outdated = ended.stderr.contains("error[outdated-directory]");
             let code = if is_outdated { "outdated-directory" } else { "copied-directory" };
             refused(&ended, code, 8, &[]).with_context(|| format!("a copy {name}, {more:?}"))?;
@@ -139,7 +139,7 @@ async fn a_copy_started_as_moved_beside_its_original_is_refused() -> anyhow::Res
         let place = members.iter().find(|m| m.client_endpoint == endpoint);
         ensure!(place.is_some(), "the original is not at {endpoint} any more: {members:?}");
         cluster.written_everywhere().await?;
-        // The original is none the worse for it.
+        // The original is unharmed.
         if cluster.leader().await? == index {
             cluster.client().cluster().move_lead(None).await?;
         }
@@ -170,7 +170,7 @@ async fn a_moved_directory_goes_on_when_told_so() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// It asked only the members that its directory names for the leader, and waited without end.
+// Regression: it asked only the members listed in its directory for the leader, and waited forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_moved_directory_goes_on_after_all_other_members_were_replaced() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -212,11 +212,11 @@ async fn a_node_that_came_back_on_other_ports_is_found_there() -> anyhow::Result
     cluster.kill(follower);
     let dir = cluster.data_dir(follower);
     let moved_to = cluster.dir().join("renamed");
-    // A rename keeps the inode: nothing needs to be said.
+    // A rename keeps the inode, so no flag is needed.
     std::fs::rename(&dir, &moved_to)?;
     let args = serve_args(&moved_to, &ports, &[]);
     found_where_it_is_now(&cluster, args).await?;
-    // Back where it was.
+    // Move it back.
     std::fs::rename(&moved_to, &dir)?;
     cluster.start_node(follower)?;
     cluster.settled().await?;
@@ -286,26 +286,26 @@ fn argument<'a>(args: &'a mut [String], flag: &str) -> &'a mut String {
     &mut args[at + 1]
 }
 
-/// Whether it ended with that error and exit code, in three parts, naming what it should.
+/// Checks that the command failed with this code and exit code, in three parts, and mentions `names`.
 fn refused(ended: &Ended, code: &str, exit: i32, names: &[&str]) -> anyhow::Result<()> {
     ended.refused(exit, code, "\n  cause: ")?;
     ensure!(ended.stdout.is_empty(), "it said on stdout: {}", ended.stdout);
     ended.fails(exit, &[names, &["\n   help: "]].concat())
 }
 
-/// Copies the directory of a node as it is at one moment. A copy of files that are being written is damaged.
+/// Makes a consistent copy of a node's directory. Copying files while they are written would damage the copy.
 pub(crate) fn copy_node(cluster: &Cluster, index: usize, to: &Path) -> anyhow::Result<()> {
     let Some(pid) = cluster.pid(index) else { return copy_dir(&cluster.data_dir(index), to) };
     cluster.pause(index)?;
     let pid = Pid::from_raw(pid.try_into()?).context("a pid")?;
-    // It returns when all threads have stopped.
+    // This returns when all threads have stopped.
     waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED)?;
     copy_dir(&cluster.data_dir(index), to)?;
     cluster.resume(index)
 }
 
-/// Gives a stopped node's directory another inode at the same place. The original stays, or the copy might
-/// get its inode.
+/// Gives a stopped node's directory a new inode at the same path. The original is kept, so that the copy cannot reuse
+/// its inode.
 fn move_to_another_disk(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
     let (dir, copy) = (cluster.data_dir(node), cluster.dir().join("copy"));
     copy_dir(&dir, &copy)?;

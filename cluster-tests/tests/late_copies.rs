@@ -1,13 +1,13 @@
-//! A copy of a write that arrives late, when the write has long been answered, does nothing.
+//! A delayed attempt of a write has no effect if it arrives after the write was answered.
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Flow, HANG, Options, Proxy, millis, wait_for};
 
-/// So large that a proxy which holds as many bytes holds the whole request.
+/// Large enough that a proxy holding this many bytes must hold the whole request.
 const VALUE: [u8; 8192] = [7; 8192];
 
-/// A set of the value that is there already is answered without a log entry, which leaves no
-/// outcome behind. Its second copy, sent because the first answer was slow, is held up meanwhile.
+/// A set of an unchanged value is answered without a log entry, so no outcome is stored. Its second attempt, sent
+/// because the first answer was slow, is delayed meanwhile.
 // G4 S3
 #[tokio::test(flavor = "multi_thread")]
 async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Result<()> {
@@ -24,8 +24,8 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
     });
     let object = hedging.state().get_object_id("late", "copy").await?;
     hedging.state().set(object, "key", VALUE).await?;
-    // Connected to both, so that what is held from here on is the request; the next call goes where
-    // the last answer came from.
+    // Connect to both nodes first, so that the proxy holds only the request. The next call goes to the node that
+    // answered last.
     hedging.cluster().status(&to_follower.address()).await?;
     let proposed = hedging.cluster().status(&to_leader.address()).await?.requests_proposed;
 
@@ -41,7 +41,7 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
     ensure!(!write.is_finished(), "it was answered by nobody");
     let now = cluster.status(leader).await?.requests_proposed;
     ensure!(now == proposed, "a set that changes nothing was proposed");
-    // Else the library would call the copy back.
+    // Otherwise the library would cancel the delayed attempt.
     to_follower.deafen();
     to_leader.pass();
     let set = write.await??;
@@ -54,7 +54,7 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
         (to_follower.held_up() == 0 && to_follower.held_down() > 0).then_some(())
     })
     .await?;
-    // Behind it, on the same way.
+    // This write follows the delayed attempt on the same path.
     cluster.client_only(follower).state().set(object, "marker", "1").await?;
     let value = other.state().get(object, "key").await?.context("no value")?;
     ensure!(value.bytes == b"another session's", "the late copy was carried out");

@@ -1,5 +1,5 @@
-//! A master that dies, freezes or is cut off loses its change sources in time: to its heir soon, and
-//! to its own knowledge before that.
+//! A master that dies, freezes or is cut off loses its change sources in time. Its heir gets them soon, and the master
+//! learns of the loss first.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use holdfast_cluster_tests::{
     bound, holder, is_timed, lasting, lease, millis, report, scale, timed, wait_for,
 };
 
-/// How much later than the end of its lease everything of a dead master may be in other hands.
+/// Maximum time from the expiry of a dead master's lease until others own all its claims.
 const TAKE_OVER_MAX: Duration = millis(350);
 
 // M4 M7 C4 C5 C6
@@ -33,7 +33,7 @@ async fn heir_of_a_killed_master_holds_all_in_time() -> anyhow::Result<()> {
         let claims = claim_all(&heir, &sources);
         let kill = async {
             owner.next("renewed", HANG, renewed).await?;
-            // Anywhere before the next renewal, which comes a third of the ttl after the last.
+            // Pick a random time before the next renewal, which comes a third of the ttl after the last.
             tokio::time::sleep(millis(rand::random_range(0..800))).await;
             owner.kill_and_hear().await;
             owner.last_renewal_us().context("it was renewed")
@@ -77,7 +77,7 @@ async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
         ensure!(old.1 < grant.token, "the fence went from {} to {}", old.1, grant.token);
         let fence = Fence { change_source: grant.source, token: grant.token };
         heir.set_fenced(object, "work", "the heir's", fence).await?;
-        // Not a wait for something: the time it is frozen.
+        // A deliberate sleep: the duration of the freeze.
         let frozen = Duration::from_secs(scale(10, 5));
         tokio::time::sleep(frozen.saturating_sub(Duration::from_micros(boot_us() - paused_us)))
             .await;
@@ -125,13 +125,13 @@ async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         let heir = holder(&client, &format!("heir-{round}"), LONG_TTL).await?;
         tokio::time::sleep(millis(rand::random_range(0..600))).await;
         for proxy in &proxies {
-            // Both ways to be cut off: refused, and into nothing.
+            // Test both kinds of cut: refused connections, and a silent stall.
             if round % 2 == 0 { proxy.cut().await? } else { proxy.stall() }
         }
         let (lost_us, grants) =
             tokio::try_join!(owner.next("its loss", HANG, lost), claim_all(&heir, &sources))?;
         let grant = grants.first().context("no grant")?;
-        // The end that the holder counted for itself. How soon a timer tells it depends on the machine.
+        // The holder's own expiry. How soon a timer reports it depends on the machine.
         let counted = u64::try_from((ttl - ttl / 100 - millis(10)).as_micros())?;
         let until_us = owner.last_renewal_us().context("it was renewed")? + counted;
         ensure!(until_us < grant.at_us, "round {round}: it was live at its heir's grant");
@@ -151,7 +151,7 @@ async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The plain call, held up on its way: what the cluster says when it arrives.
+/// Delays a plain renewal call, and checks the cluster's answer when it arrives.
 // M3
 #[tokio::test(flavor = "multi_thread")]
 async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
@@ -191,7 +191,7 @@ async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The holder, with its renewals held up on the way there, then their answers on the way back.
+/// Delays a holder's renewal requests, and then their answers.
 // M3 M5
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
@@ -221,7 +221,7 @@ async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
             proxy.pass();
         }
         wait_for("nothing is held", HANG, || async { (held() == 0).then_some(()) }).await?;
-        // Whatever was let go has been applied before a write that comes after it.
+        // The released requests are applied before this later write.
         cluster.written_everywhere().await?;
         ensure!(!owner.is_live(), "a late {name} revived the holder");
         let claimed = owner.claim(source).await;
@@ -267,12 +267,12 @@ struct Grant {
     at_us: u64,
 }
 
-/// Tries all sources again and again until it has them all.
+/// Retries claiming the sources until it owns all of them.
 async fn claim_all(holder: &LeaseHolder, sources: &[i64]) -> anyhow::Result<Vec<Grant>> {
     let every = millis(timed(50, 200));
     let mut wanted = sources.to_vec();
     let mut grants = Vec::new();
-    // At any phase of the owner's renewals, which come a third of its ttl apart.
+    // Pick a random phase of the owner's renewals, which come a third of its ttl apart.
     let phase = every.mul_f64(rand::random_range(0.0..1.0));
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + phase, every);
     let claim = async |source: i64| {

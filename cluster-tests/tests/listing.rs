@@ -1,5 +1,5 @@
-//! A listing of stored objects whose node is killed: it is begun anew, goes on at its revision, or says
-//! how far it came; it is never of two revisions.
+//! A listing of stored objects whose node is killed. It restarts, resumes at its revision, or reports how far it got.
+//! It never mixes two revisions.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use holdfast_cluster_tests::{Cluster, HANG, Options, timed};
 
 use crate::object_store::reads;
 
-/// With their metadata about 14 MB: far more than is on its way at once, so that a node that is killed
-/// takes the rest of a listing with it.
+/// About 14 MB with metadata. That is far more than is in flight at once, so killing a node loses the rest of the
+/// listing.
 const COUNT: usize = 2000;
 const SAVED_AT_ONCE: usize = 100;
 const METADATA_ENTRIES: usize = 7;
 const METADATA_VALUE_BYTES: usize = 1000;
 
-/// A cluster, a store on it, the node that the store asks, and the ids of what is there.
+/// Returns a cluster, a store on it, the node that the store asks, and the ids of the stored objects.
 ///
-/// That node is the leader in a timed run. Otherwise it is a follower, so that no election is needed, and none
+/// That node is the leader in a timed run. Otherwise it is a follower, so that no election is needed and no election
 /// can move the store to another node.
 async fn filled() -> anyhow::Result<(Cluster, ClusterStore, usize, Vec<Id>)> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
@@ -37,7 +37,7 @@ async fn filled() -> anyhow::Result<(Cluster, ClusterStore, usize, Vec<Id>)> {
         object.metadata = (0..METADATA_ENTRIES).map(entry).collect();
         object
     };
-    // In small saves: what an upload brings is put in its place at revisions behind its commit.
+    // Use small saves, because an upload's objects are settled at revisions after its commit.
     for _ in 0..COUNT / SAVED_AT_ONCE {
         let mut root = object("Root");
         root.children = (1..SAVED_AT_ONCE).map(|_| Arc::new(object("Leaf"))).collect();
@@ -94,7 +94,7 @@ async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::R
     cluster.finish().await
 }
 
-// P2 P6: what was handed out cannot be taken back, and the rest is not there any more as it was.
+// P2 P6: returned records cannot be taken back, and the rest no longer exists at their revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_says_how_far_it_came_if_the_store_has_changed() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;

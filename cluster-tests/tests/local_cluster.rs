@@ -1,4 +1,4 @@
-//! The local cluster of the command line: its network cut, slowed and healed, as people do it.
+//! The command line's local cluster, with its network cut, slowed and healed as a user would.
 
 use std::time::Instant;
 
@@ -25,7 +25,7 @@ async fn leader(user: &User, other_than: &str) -> anyhow::Result<String> {
     Ok(status(user, "a leader", leads).await?["leader"].as_str().context("a name")?.to_owned())
 }
 
-/// Waits until no further node may be lost, and returns that status.
+/// Waits until the cluster can lose no further node, and returns that status.
 async fn degraded(user: &User) -> anyhow::Result<Value> {
     status(user, "degraded", |it| it["verdict"] == "degraded" && it["can_lose"] == 0).await
 }
@@ -54,7 +54,7 @@ async fn a_local_cluster_is_cut_and_healed() -> anyhow::Result<()> {
     ensure!(local.json("local heal")?["cuts"] == json!([]), "cuts");
     healthy(&local).await?;
 
-    // The same through the script, and the demonstration of a fail-over in one line.
+    // The same through the script, and the one-line fail-over demonstration.
     let cut = script(&local, "partition n1/n2,n3")?;
     ensure!(cut.contains("cut: n1 | n2, n1 | n3"), "{cut}");
     let whole = script(&local, "heal")?;
@@ -63,7 +63,7 @@ async fn a_local_cluster_is_cut_and_healed() -> anyhow::Result<()> {
     let told = script(&local, &format!("failover --ttl {:?}", lasting(millis(500))))?;
     ensure!(told.lines().count() == 1 && told.contains("was refused"), "{told}");
 
-    // One way: what the first says is lost, and nothing else.
+    // One-way: only traffic from the first node is lost.
     let lost = local.json("local partition --one-way n1 / n2")?;
     ensure!(lost["cuts"] == json!([{ "from": "n1", "to": "n2" }]), "{lost}");
     let slow = local.json("local slow n3 50ms")?;
@@ -101,7 +101,7 @@ async fn a_network_that_is_gone_comes_back_and_one_that_is_not_there_says_so() -
     };
     let pid = network(&file)?.context("a network")?;
     let pid = rustix::process::Pid::from_raw(i32::try_from(pid)?).context("a pid")?;
-    // Started by a child of ours that has ended: it is nobody else's as long as it runs.
+    // A child of this test started the process, and its pid cannot be reused while it runs.
     rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
     wait_for("the network is gone", HANG, || async {
         (local.run("local heal").ok()?.code == Some(1)).then_some(())

@@ -43,7 +43,7 @@ impl Shell {
         Ok(Shell { child, said: String::new() })
     }
 
-    /// Reads more of its output; returns false when no process can write to it any longer.
+    /// Reads more of its output. Returns false once no process can write to it.
     async fn read(&mut self) -> anyhow::Result<bool> {
         let (stdout, mut bytes) = (self.child.stdout.as_mut().context("stdout")?, Vec::new());
         let read = timeout(HANG, stdout.read_buf(&mut bytes)).await;
@@ -68,7 +68,7 @@ impl Shell {
     }
 }
 
-// After Ctrl-C, the script went on with its next command.
+// Regression: after Ctrl-C, the script continued with its next command.
 #[tokio::test(flavor = "multi_thread")]
 async fn command_reads_the_terminal_and_obeys_its_keys() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -105,7 +105,7 @@ async fn readers_share_a_lock_and_all_say_who_they_are() -> anyhow::Result<()> {
     let writer = Shell::start(&cluster, Place::Cron, r#"echo $$; exec "$H" lock -q db -- true"#)?;
     let locks = cluster.client().locks();
     cluster.wait("it waits", || async { locks.get("db").await.ok()??.waiting.pop() }).await?;
-    // A new reader does not pass the writer.
+    // A new reader does not overtake the writer.
     cluster.run("lock -sn -E 75 db -- true")?.fails(75, &["held by others"])?;
 
     let (shown, listed) = (cluster.ok("lock show db")?, cluster.ok("lock list")?);

@@ -1,4 +1,4 @@
-//! What a grant and a write cost does not grow with the number of waiters and watches.
+//! The cost of a grant or a write does not grow with the number of waiters and watches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ async fn waiters_and_watches_cost_others_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The CPU time of the node and the clients for one grant, while so many tasks wait.
+/// The CPU time of the node and the clients for one grant, while `waiters` tasks wait.
 async fn cpu_of_grant(cluster: &Cluster, waiters: usize) -> anyhow::Result<Duration> {
     let (client, name, grants) = (cluster.client(), format!("queue-{waiters}"), timed(2000, 30));
     let options = LockOptions { ttl: bound(LockOptions::default().ttl), ..LockOptions::default() };
@@ -70,7 +70,7 @@ async fn cpu_of_grant(cluster: &Cluster, waiters: usize) -> anyhow::Result<Durat
     Ok(node + clients)
 }
 
-/// The rate of puts beside so many watches on other values, as a share of the rate without them.
+/// The put rate with this many watches on other values, as a fraction of the rate without them.
 async fn share_of_put_rate(cluster: &Cluster, watches: usize) -> anyhow::Result<f64> {
     let (client, watcher) = (cluster.client(), cluster.client());
     let state = client.state();
@@ -136,7 +136,7 @@ async fn waiter_is_sent_only_its_own_grant(cluster: &Cluster) -> anyhow::Result<
     Ok(())
 }
 
-/// They were five, with a session that was opened and closed for each lease.
+/// Regression: it took five writes, because each lease opened and closed a session.
 async fn lock_and_unlock_are_three_writes(client: &Client) -> anyhow::Result<()> {
     let (lock, mut tokens) = (lasting_lock(client, "alone"), Vec::new());
     for _ in 0..5 {
@@ -144,7 +144,7 @@ async fn lock_and_unlock_are_three_writes(client: &Client) -> anyhow::Result<()>
         tokens.push(held.grant().token);
         held.release().await?;
     }
-    // A token is a revision. Sessions that expire meanwhile add to them.
+    // Tokens are revisions. Sessions that expire meanwhile use up revisions too.
     let writes = tokens.windows(2).map(|pair| pair[1] - pair[0]).min();
     ensure!(writes == Some(3), "{tokens:?}");
     Ok(())

@@ -1,4 +1,4 @@
-//! `holdfast lock --once-per`: one run in a period, whoever asks.
+//! `holdfast lock --once-per`: one run per period, across all callers.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,7 +20,7 @@ use tokio::process::Command;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// A period that no test sees end.
+/// A period that outlasts every test.
 const LONG: &str = "36500d";
 const LONG_KEY: &str = "1970-01-01T00:00:00Z/36500d";
 
@@ -35,7 +35,7 @@ async fn call(endpoint: &str, skew: i64, options: &[&str]) -> anyhow::Result<Out
     Ok(timeout(2 * HANG, command.stdin(Stdio::null()).kill_on_drop(true).output()).await??)
 }
 
-/// The period of a call that ran its command; `None` for one that said that it skipped it.
+/// The period of a call that ran its command, or `None` if the call reported a skip.
 fn ran(output: &Output) -> anyhow::Result<Option<String>> {
     let period = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     let is_skipped = String::from_utf8_lossy(&output.stderr).contains("was already started");
@@ -95,7 +95,7 @@ async fn record_is_bounded_and_only_an_equal_period_is_skipped() -> anyhow::Resu
     let (client, endpoint) = (cluster.client(), cluster.endpoint(0));
     let state = client.state();
     let object = state.get_object_id("job", "once-per").await?;
-    // Another length, and a full record from a clock that is centuries ahead and runs backwards.
+    // Add a key of another length, and a full record from a clock that is centuries ahead and runs backwards.
     let mut keys = vec!["1970-01-01T00:00:00Z/1h".to_owned()];
     keys.extend((0..16).map(|nth| format!("{}-01-01T00:00:00Z/{LONG}", 9000 - nth)));
     for key in &keys {
@@ -114,7 +114,7 @@ async fn record_is_bounded_and_only_an_equal_period_is_skipped() -> anyhow::Resu
     let said: Value = serde_json::from_slice(&skipped.stdout)?;
     ensure!(skipped.status.success() && said["reason"] == "already-run", "{skipped:?}");
     ensure!(said["period"] == LONG_KEY && said["run"]["pid"].as_u64() > Some(0), "{said}");
-    // The way out. A caller that finds the lock busy records nothing.
+    // Deleting the key allows another run. A caller that finds the lock busy records nothing.
     cluster.succeed(&["state", "del", "once-per/job", LONG_KEY])?;
     let busy = call(&endpoint, 0, &["job", "--once-per", LONG, "-qn", "-E", "75"]).await?;
     ensure!(busy.status.code() == Some(75) && busy.stderr.is_empty(), "{busy:?}");
@@ -179,7 +179,7 @@ async fn record_without_an_answer_gives_one_run_or_says_that_there_was_none() ->
     cluster.finish().await
 }
 
-/// Leads connections to the proxy, and stalls its answers when the first record passes. Ends only with an error.
+/// Forwards connections to the proxy, and stalls its answers when the first record passes. Returns only on error.
 async fn stall_at_the_record(
     listener: TcpListener,
     proxy: &Arc<Proxy>,

@@ -1,5 +1,5 @@
-//! Light, heavy and exclusive holders of one lock, while leaders die and holders vanish: never more units than
-//! the capacity, and nobody starves.
+//! Light, heavy and exclusive holders share one lock while leaders die and holders vanish. The held units never exceed
+//! the capacity, and no waiter starves.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,11 +14,11 @@ use tokio::task::JoinSet;
 
 const CAPACITY: u64 = 10;
 const TTL: Duration = Duration::from_secs(2);
-/// The workers' weights, in turn. `None` names no capacity, as a released client does.
+/// The workers' weights, assigned in rotation. `None` specifies no capacity, like a released client.
 const WEIGHTS: [Option<u64>; 8] =
     [Some(1), Some(2), None, Some(1), Some(7), Some(3), Some(CAPACITY), Some(4)];
 
-/// The time for which a worker believed in a grant.
+/// The interval in which a worker relied on a grant.
 #[derive(Debug, Clone, Copy)]
 struct Tenure {
     worker: usize,
@@ -48,7 +48,7 @@ async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Resul
         tasks.spawn(work(lock, worker, storm.clone()));
     }
     let chaos = Chaos::start(cluster.clone(), millis(scale(4000, 1500)), millis(500));
-    // All keep asking until the least lucky one has had its turns, and one after the last kill.
+    // All workers keep asking until each has had enough turns, including one after the last kill.
     let is_enough = async || {
         let (tenures, kills) = (storm.tenures(), chaos.kills());
         let since = kills.get(kills_min - 1)?.at.elapsed();
@@ -92,7 +92,7 @@ async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Resul
     cluster.finish().await
 }
 
-/// Holds the lock again and again. Now and then it vanishes with it, and believes in it to the end of its lease.
+/// Holds the lock repeatedly. Occasionally it abandons the lock, and relies on it until its lease expires.
 async fn work(lock: NamedLock, worker: usize, storm: Arc<Storm>) -> Result<(), Error> {
     let (lock, weight) = match WEIGHTS[worker % WEIGHTS.len()] {
         Some(weight) => (lock.capacity(CAPACITY).weight(weight), weight),
@@ -103,7 +103,7 @@ async fn work(lock: NamedLock, worker: usize, storm: Arc<Storm>) -> Result<(), E
         let held = match lock.hold().await {
             Ok(held) => held,
             Err(error @ Error::Refused { .. }) => return Err(error),
-            // The cluster was away for longer than the ttl.
+            // The cluster was unavailable for longer than the ttl.
             Err(_) => continue,
         };
         let (from, token) = (BootTime::now(), held.grant().token);
@@ -132,7 +132,7 @@ impl Storm {
     }
 }
 
-/// The most units, and the most holders, at one moment.
+/// The peak number of units, and of holders, at any one time.
 fn most_at_once(tenures: &[Tenure]) -> (u64, usize) {
     let at = |moment: BootTime| {
         let inside = tenures.iter().filter(|tenure| tenure.from <= moment && moment < tenure.to);

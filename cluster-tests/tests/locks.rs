@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::grace::attached;
 
 const TTL: Duration = Duration::from_secs(2);
-/// Notes every `$2` seconds that it runs, until `$1` notes are written to `$0`. The clock is CLOCK_BOOTTIME.
+/// Appends a timestamp to `$0` every `$2` seconds, `$1` times. The clock is CLOCK_BOOTTIME.
 const NOTES: &str = r#"n=0
 while [ "$n" -lt "$1" ]; do
   read -r up _ </proc/uptime
@@ -27,11 +27,11 @@ while [ "$n" -lt "$1" ]; do
   n=$((n + 1))
 done"#;
 
-/// A running `holdfast lock`. Dropping it kills it; its command is ended by the guard.
+/// A running `holdfast lock`. Dropping it kills it, and the guard then ends its command.
 struct Holder(Child);
 
 impl Holder {
-    /// Takes a lock, and notes the time for so long as it has it.
+    /// Takes a lock, and records timestamps while it holds it.
     fn start(
         endpoints: &[String],
         options: &[&str],
@@ -59,7 +59,7 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        // An error says that it has ended.
+        // An error means that it has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -73,7 +73,7 @@ struct Ran {
     to: f64,
 }
 
-/// What the commands have noted, by fence.
+/// The times that the commands recorded, by fence.
 fn notes(path: &Path) -> anyhow::Result<BTreeMap<u64, Ran>> {
     let mut all = BTreeMap::<u64, Ran>::new();
     let text = match std::fs::read_to_string(path) {
@@ -95,10 +95,10 @@ fn notes(path: &Path) -> anyhow::Result<BTreeMap<u64, Ran>> {
     Ok(all)
 }
 
-/// The most commands that ran at one moment.
+/// The peak number of commands that ran at once.
 fn most_at_once(ran: &BTreeMap<u64, Ran>) -> usize {
     let at = |moment: f64| ran.values().filter(|r| r.from < moment && moment < r.to).count();
-    // The clock is read in hundredths of a second, so the ends of two may look the same.
+    // The clock has a resolution of 10 ms, so one command's end may equal the next one's start.
     ran.values().map(|r| at(r.from + 0.001)).max().unwrap_or(0)
 }
 
@@ -120,9 +120,9 @@ async fn held_lock_is_shown_and_fences_writes() -> anyhow::Result<()> {
     ensure!(cluster.status(0).await?.masters_alive == 0, "a holder is no master");
     ensure!(cluster.ok("lock list")?.contains("nightly"));
 
-    // Other slots are a misunderstanding, and said so.
+    // Asking with different slots is refused with an explanation.
     cluster.run("lock nightly -- true")?.fails(5, &["has 2 slots"])?;
-    // A write under the fence counts while the lock is held.
+    // A write under the fence succeeds while the lock is held.
     let write = format!("state set nightly last 1 --lock nightly:{fence}");
     cluster.ok(&write)?;
     holder.signal(Signal::TERM)?;
@@ -156,7 +156,7 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
     cluster.ok("lock release deploy")?;
     let lost = holder.code(HANG).await?;
     ensure!(lost.is_some_and(|code| code != 0), "the holder of a lost lock ended with {lost:?}");
-    // Nobody who gave up stands in the way.
+    // Waiters that gave up do not block the lock.
     cluster.ok("lock deploy --wait 0s -- true")?;
     cluster.finish().await
 }
@@ -182,7 +182,7 @@ async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()>
     cluster.finish().await
 }
 
-// L1: the abandoned lease kept its place, and then the lock, for its whole ttl.
+// L1 regression: the abandoned lease kept its place, and then the lock, for its whole ttl.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -200,7 +200,7 @@ async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// L1: the command closed the lease, and so freed its other locks.
+// L1 regression: the command closed the lease, and so freed its other locks.
 #[tokio::test(flavor = "multi_thread")]
 async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -269,7 +269,7 @@ enum Fate {
     GuardKilled,
     /// `pkill -9 -f holdfast`.
     BothKilled,
-    /// Killed with a long ttl, and a grace as short as the others' ttl.
+    /// Killed with a long ttl, and a grace period as short as the others' ttl.
     KilledWithGrace,
 }
 
@@ -287,7 +287,7 @@ const FATES: [Fate; 7] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
-    // Each round has its own lock, so only a timed run needs them one after the other.
+    // Each round has its own lock, so only a timed run needs to run them sequentially.
     let rounds = (0..scale(4, 1) * FATES.len()).map(|round| succeed_holder(&cluster, round));
     let took: Vec<Duration> =
         futures::stream::iter(rounds).buffered(timed(1, 3)).try_collect().await?;
@@ -297,12 +297,12 @@ async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Resu
         &format!("holder of a lock killed, frozen or cut off, {ttl} s ttl: to the next command"),
         &took,
     );
-    // A quarter of a second as for change sources, and the start of a process.
+    // A quarter of a second, as for change sources, plus the start of a process.
     ensure!(took.worst() <= lasting(TTL) + bound(millis(500)), "{took}");
     cluster.finish().await
 }
 
-/// Lets a holder meet its fate; returns how long it took until the next command started.
+/// Applies a round's fate to a holder, and returns the time until the next command started.
 async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Duration> {
     let fate = FATES[round % FATES.len()];
     // In every other pass, commands ignore SIGTERM.
@@ -323,10 +323,10 @@ async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Durat
     })
     .await?;
     if let Fate::KilledWithGrace = fate {
-        // Time to attach the lease; a holder that dies before keeps its whole ttl.
+        // Allow time to attach the lease. A holder that dies before that keeps its whole ttl.
         tokio::time::sleep(lasting(TTL)).await;
     }
-    // Anywhere between two renewals.
+    // Pick a random time between two renewals.
     tokio::time::sleep(millis(rand::random_range(0..700))).await;
     let guard = std::fs::read_to_string(notes_at.with_extension("guard"))?;
     let guard = Pid::from_raw(guard.trim().parse()?).context("a process id")?;
@@ -359,7 +359,7 @@ async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Durat
     Ok(Duration::from_secs_f64((second.from - began.as_secs_f64()).max(0.0)))
 }
 
-/// Kills, freezes and cuts of holders, while nodes are killed, frozen and cut off.
+/// Holders and nodes are both killed, frozen and cut off.
 // L1 L2 L3
 #[tokio::test(flavor = "multi_thread")]
 async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
@@ -371,7 +371,7 @@ async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
         let proxies = cluster.proxies().await?;
         let until = Instant::now() + Duration::from_secs(scale(300, 4));
         let workers = (0..scale(200, 8)).map(|worker| {
-            // Every third one can be cut off.
+            // Every third worker can be cut off.
             let endpoints = match worker % 3 {
                 0 => proxies.iter().map(Proxy::address).collect(),
                 _ => cluster.endpoints(),
@@ -410,8 +410,7 @@ async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Runs one command after the other; some are killed or frozen. Returns how many ended well, and the
-/// longest wait.
+/// Runs commands in sequence, killing or freezing some. Returns how many succeeded, and the longest wait.
 async fn work(
     endpoints: Vec<String>,
     worker: usize,
@@ -421,7 +420,7 @@ async fn work(
 ) -> anyhow::Result<(usize, Duration)> {
     let (name, slots) = (format!("storm-{slots}"), slots.to_string());
     let options = [&name, "--ttl", "2s", "--slots", &slots];
-    // The command does it to the holder, the parent of its guard, as soon as it has the lock.
+    // The command signals the holder, its guard's parent, as soon as it has the lock.
     let to_holder = |signal| {
         format!(
             "read -r _ _ _ holder _ </proc/$PPID/stat\nkill -{signal} $holder\n: >\"$0.{worker}\"\n"
@@ -446,7 +445,7 @@ async fn work(
                 tokio::time::sleep(TTL + moment).await;
                 continue;
             }
-            // These two mostly hit a waiter.
+            // These two cases usually hit a waiter.
             2 => {
                 tokio::time::sleep(moment).await;
                 continue;
@@ -459,7 +458,7 @@ async fn work(
             }
             _ => {}
         }
-        // It says so if it has lost the lock; then another one may have it.
+        // A holder that has lost the lock reports that, and another may then hold it.
         let (began, within) =
             (Instant::now(), until.saturating_duration_since(Instant::now()) + 2 * HANG);
         done += usize::from(holder.code(within).await? == Some(0));
@@ -468,7 +467,7 @@ async fn work(
     Ok((done, longest))
 }
 
-/// Kills, freezes or cuts off a node every few seconds; returns how often.
+/// Kills, freezes or cuts off a node every few seconds. Returns the number of faults.
 async fn trouble(cluster: &Cluster, until: Instant) -> anyhow::Result<usize> {
     let mut count = 0;
     while Instant::now() < until {
@@ -495,7 +494,7 @@ async fn trouble(cluster: &Cluster, until: Instant) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-/// Cuts the way through the proxies now and then; returns how often.
+/// Occasionally cuts the proxies' connections. Returns the number of cuts.
 async fn cut(proxies: &[Proxy], until: Instant) -> anyhow::Result<usize> {
     let mut count = 0;
     while Instant::now() < until {

@@ -1,7 +1,7 @@
-//! A node serves and ends as usual when nobody reads its output.
+//! A node serves and exits normally when its output is not read.
 //!
-//! Regression: a closed pipe ended a node with exit code 70, or with 0 if it was stdout. A full one hung it past
-//! SIGTERM.
+//! Regression: a closed pipe ended a node with exit code 70, or with 0 if it was stdout. A full pipe made it hang even
+//! after SIGTERM.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -71,7 +71,7 @@ async fn a_closed_stdout_is_logged() -> anyhow::Result<()> {
     says("stopped").context("it did not stop in good order")
 }
 
-/// One error comes before the log is started, and one after it: the directory has no cluster.
+/// One error occurs before the log is started. The other, a directory without a cluster, occurs after.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_has_its_exit_code_whatever_becomes_of_its_message() -> anyhow::Result<()> {
     let (_reader, full) = full()?;
@@ -153,7 +153,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // An error says that it has ended already.
+        // An error means that it has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,4 +1,4 @@
-//! `/metrics`: what is documented is what is shown, and the values are those of what happened.
+//! `/metrics` shows exactly the documented metrics, and their values match what happened.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use holdfast_proto::v1::watch_client::WatchClient;
 
 use crate::raw::Raw;
 
-/// How many writes of [`do_something`] change the state, at least.
+/// Minimum number of writes in [`do_something`] that change the state.
 const WRITES_MIN: f64 = 16.0;
 
-/// What one node shows at one moment.
+/// One scrape of one node.
 pub(crate) struct Exposition {
     kind: String,
     /// The type of each family, by the name that its samples begin with.
     types: BTreeMap<String, String>,
-    /// By name and labels, as they are written.
+    /// The samples, by name and labels as written.
     samples: BTreeMap<String, f64>,
     text: String,
 }
@@ -44,18 +44,18 @@ impl Exposition {
         Ok(Exposition { kind: page.kind, types, samples, text: page.body })
     }
 
-    /// The value of a sample: its name, with its labels if it has any.
+    /// The value of a sample, given its name with any labels.
     pub(crate) fn value(&self, name: &str) -> Option<f64> {
         self.samples.get(name).copied()
     }
 
-    /// The value of a sample that must be there, by its name behind `holdfast_`.
+    /// The value of a sample that must exist, given its name without `holdfast_`.
     fn known(&self, name: &str) -> anyhow::Result<f64> {
         self.value(&format!("holdfast_{name}"))
             .with_context(|| format!("no {name} in\n{}", self.text))
     }
 
-    /// How much higher a sample is than it was.
+    /// How much a sample has risen since `before`.
     fn since(&self, before: &Exposition, name: &str) -> anyhow::Result<f64> {
         Ok(self.known(name)? - before.known(name)?)
     }
@@ -111,7 +111,7 @@ async fn what_is_documented_is_shown_and_nothing_else() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Does a little of everything on the leader; the queue's place, the upload and the watch stay.
+/// Does a little of everything on the leader. It leaves a queued lease, an upload and a watch open.
 async fn do_something(raw: &mut Raw) -> anyhow::Result<()> {
     let object = raw.object("demo", "Test").await?;
     for number in 0..10 {
@@ -169,7 +169,7 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
     ] {
         ensure!(rose(name)? >= least, "{name} rose by {}, less than {least}", rose(name)?);
     }
-    // The others are a quorum, so the leader's own syncs may come behind its replies.
+    // The followers alone are a quorum, so the leader may sync after it has replied.
     let entries = rose("entries_proposed_total")?;
     for name in [
         "log_sync_entries_sum",
@@ -256,7 +256,7 @@ async fn locks_and_a_new_leader_are_shown(cluster: &Cluster, leader: usize) -> a
     shown.context(text)
 }
 
-// On one node, whose every write waits for its own sync.
+// Uses one node, so that every write waits for its own sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_write_in_turn_counts_as_a_sync() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;

@@ -1,5 +1,5 @@
-//! What a million keys cost: memory, disk, the time of a restart, and what those who write notice
-//! of a node that joins or comes back from far behind. // N3
+//! The cost of a million keys: memory, disk, restart time, and the effect on writers when a node joins or catches up
+//! from far behind. // N3
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -24,8 +24,8 @@ const STALL_MAX: Duration = Duration::from_millis(50);
 #[tokio::test(flavor = "multi_thread")]
 async fn a_million_keys() -> anyhow::Result<()> {
     let keys = scale(1_000_000, 1_000);
-    // What joins or comes back needs a snapshot, and what is written while it takes that in is
-    // several times what is kept otherwise.
+    // A joining or returning node needs a snapshot. While it installs that, several times more entries are written than
+    // are normally kept.
     let options = Options::default().with_short_log(scale((500, 50), (50, 5)));
     let cluster = Cluster::start(3, options).await?;
     let probe = Probe::start(&cluster, "loads").await?;
@@ -62,7 +62,7 @@ async fn a_million_keys() -> anyhow::Result<()> {
     ensure!(cluster.status(joined).await?.role != Role::Learner, "it votes");
 
     cluster.kill(joined);
-    // It cannot have more.
+    // The killed node's log cannot be longer than this.
     let had = cluster.status(cluster.leader().await?).await?.last_log_index;
     load(&cluster, keys, 1).await?;
     outgrow_log(&cluster, had).await?;
@@ -72,7 +72,7 @@ async fn a_million_keys() -> anyhow::Result<()> {
     let back = format!("{of}: a node comes back {keys} writes behind");
     caught_up(&cluster, joined, began, probe, &back).await?;
 
-    // Last, because it needs elections, and a new leader may send a second snapshot.
+    // Do this last, because it needs elections, and a new leader may send a second snapshot.
     cluster.kill_all();
     let began = Instant::now();
     (0..3).try_for_each(|index| cluster.start_electing(index))?;
@@ -82,8 +82,7 @@ async fn a_million_keys() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Waits until a node holds what the others hold, and says how long that took and what those who
-/// wrote meanwhile noticed.
+/// Waits until a node has caught up, and reports how long that took and the writers' latency meanwhile.
 async fn caught_up(
     cluster: &Cluster,
     node: usize,
@@ -102,7 +101,7 @@ async fn caught_up(
     cluster.same_state().await
 }
 
-/// Writes all keys, from many writers at once; each time other values.
+/// Writes all keys with many concurrent writers. The values differ for each `time`.
 pub(crate) async fn load(cluster: &Cluster, keys: usize, time: u32) -> anyhow::Result<()> {
     let clients: Vec<Client> = (0..CLIENTS).map(|_| cluster.client()).collect();
     let object = clients[0].state().get_object_id("million", "Load").await?;
@@ -127,8 +126,8 @@ pub(crate) async fn load(cluster: &Cluster, keys: usize, time: u32) -> anyhow::R
     Ok(())
 }
 
-/// Writes until the log does not go back to this index any more: the faster nodes are, the fewer entries
-/// many writes share.
+/// Writes until the log is purged past this index. The number of writes needed varies, because many writes can share
+/// one entry.
 async fn outgrow_log(cluster: &Cluster, index: u64) -> anyhow::Result<()> {
     let state = cluster.client().state();
     let object = state.get_object_id("million", "Log").await?;
@@ -142,7 +141,7 @@ async fn outgrow_log(cluster: &Cluster, index: u64) -> anyhow::Result<()> {
     cluster.wait("the log has outgrown an index", purged).await
 }
 
-/// A client that begins a write every few milliseconds and notes how long each took.
+/// A client that starts a write every few milliseconds and records each latency.
 struct Probe {
     stop: Arc<AtomicBool>,
     task: tokio::task::JoinHandle<anyhow::Result<Vec<Duration>>>,
@@ -152,7 +151,7 @@ impl Probe {
     async fn start(cluster: &Cluster, name: &str) -> anyhow::Result<Probe> {
         let state = cluster.client().state();
         let object = state.get_object_id(name, "Probe").await?;
-        // Its session is open and its connections are made.
+        // Open the session and the connections first.
         state.set(object, "probe", "0").await?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -165,7 +164,7 @@ impl Probe {
                 if stopped.load(Ordering::Relaxed) {
                     break;
                 }
-                // Measured from when it was to begin: what a stall holds up counts too.
+                // Measure from the due time, so that delays caused by a stall count too.
                 let due = begin + every * number;
                 tokio::time::sleep_until(due).await;
                 let state = state.clone();

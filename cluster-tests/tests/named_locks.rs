@@ -1,4 +1,4 @@
-//! Locks in a Rust program: held again and again, shared and weighted, and freed when they are dropped.
+//! Locks in a Rust program: held repeatedly, shared and weighted, and freed on drop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ pub(crate) fn lasting_lock(client: &Client, name: &str) -> NamedLock {
     client.locks().lock(name).options(&LockOptions { ttl: 10 * HANG, ..LockOptions::default() })
 }
 
-/// Lets a task wait for a lock; returns when it is the last in line.
+/// Spawns a task that waits for a lock. Returns once it is last in the queue.
 pub(crate) async fn enqueue(
     client: &Client,
     lock: NamedLock,
@@ -142,7 +142,7 @@ async fn requests_are_checked(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A dropped lock stayed taken for its ttl.
+/// Regression: a dropped lock stayed taken for its ttl.
 async fn dropped_lock_is_free_after_close(cluster: &Cluster) -> anyhow::Result<()> {
     let (program, other) = (cluster.client(), cluster.client());
     let hold = async |name| lasting_lock(&program, name).hold().await;
@@ -157,7 +157,7 @@ async fn dropped_lock_is_free_after_close(cluster: &Cluster) -> anyhow::Result<(
     Ok(kept.release().await?)
 }
 
-/// The locks of a program stayed taken for their ttl when its `main` returned.
+/// Regression: a program's locks stayed taken for their ttl after its `main` returned.
 async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
     for builder in [Builder::new_current_thread, Builder::new_multi_thread] {
         let frees = async || {
@@ -166,7 +166,7 @@ async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
             let program = move || {
                 let main = async {
                     let held = lock.hold().await?;
-                    // It still has the lock when the runtime ends.
+                    // This task still holds the lock when the runtime shuts down.
                     tokio::spawn(async move { held.lost().await });
                     anyhow::Ok(())
                 };
@@ -181,7 +181,7 @@ async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// They never asked the cluster.
+/// Regression: calls with a zero wait never asked the cluster.
 async fn zero_times_try_once(client: &Client) -> anyhow::Result<()> {
     let state = client.state();
     let object = state.get_object_id("zero", "Test").await?;
@@ -207,7 +207,7 @@ async fn zero_times_try_once(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A watch panicked if its time-out did not fit into an `Instant`.
+/// Regression: a watch panicked if its time-out did not fit into an `Instant`.
 async fn endless_times_are_taken(cluster: &Cluster) -> anyhow::Result<()> {
     let client = cluster.client_with(|config| {
         config.call_timeout = Duration::MAX;

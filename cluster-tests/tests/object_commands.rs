@@ -7,16 +7,16 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Ended, HANG, Options, User, bound, is_timed, millis, noise};
 
-/// How long a command waits before it says so, if it is not on a terminal.
+/// How long a command waits before it prints a progress line, if it is not on a terminal.
 const LINE_AFTER: Duration = Duration::from_secs(2);
 
-// UX.md rule 1: on a terminal a bar after half a second.
+// UX.md rule 1: on a terminal, a bar appears after half a second.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_transfer_has_a_bar_on_a_terminal() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { network: true, ..Options::default() }).await?;
     let leader = cluster.leader().await?;
     std::fs::write(cluster.dir().join("quick"), "soon there")?;
-    // At most 2 MiB are in flight to the followers, so both take more than half a second. Production election
+    // At most 2 MiB are in flight to the followers, so both settings take more than half a second. Production election
     // timeouts do not allow the longer delay.
     let (mib, by) = if is_timed() { (64, millis(30)) } else { (8, millis(75)) };
     std::fs::write(cluster.dir().join("long"), noise(0, mib << 20))?;
@@ -35,7 +35,7 @@ async fn long_transfer_has_a_bar_on_a_terminal() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// UX.md rule 1: elsewhere a line after two seconds; stdout is the answer's.
+// UX.md rule 1: without a terminal, a line appears after two seconds. stdout carries only the answer.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_waits_says_so() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;

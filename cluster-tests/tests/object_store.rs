@@ -1,5 +1,5 @@
-//! The store of objects on a cluster: what every store promises, how many round trips a tree takes, how large
-//! and how many objects may be, and what an outage looks like from inside a program.
+//! The object store on a cluster: the common store contract, round trips per tree, limits on size and count, and how an
+//! outage looks to a program.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ async fn tree_is_one_step_and_a_level_one_round_trip() -> anyhow::Result<()> {
     let ((id, saving), looks) = tokio::try_join!(save, look)?;
     ensure!(store.list(&Filter::default()).await?.len() == all, "not all of them are there");
 
-    // A client sends a read again if its answer is late, so only a load without such a delay counts.
+    // A client resends a read if the answer is late, so count only a load without such a delay.
     let first = Instant::now();
     let (tree, loading, round_trips) = loop {
         let (before, began) = (reads(&cluster).await?, Instant::now());
@@ -106,7 +106,7 @@ async fn tree_is_one_step_and_a_level_one_round_trip() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Linearizable reads that the nodes that run have served.
+/// The number of linearizable reads that the running nodes have served.
 pub(crate) async fn reads(cluster: &Cluster) -> anyhow::Result<u64> {
     let mut all = 0;
     for index in cluster.running() {
@@ -148,7 +148,7 @@ async fn many_ids_list_at_one_revision_while_writes_go_on() -> anyhow::Result<()
     store.save(&root).await?;
 
     let is_over = AtomicBool::new(false);
-    // Pairs are made together and removed together: at one revision both are there, or none.
+    // Pairs are created and removed together, so at any revision both exist or neither does.
     let write = async {
         let mut written = 0_usize;
         while !is_over.load(Ordering::Relaxed) {
@@ -248,7 +248,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
     ensure!(!loader.is_finished(), "it gave up");
     loader.abort();
 
-    // For good, and for a program that does not wait for a minute.
+    // Now a permanent outage, with a timeout shorter than the default minute.
     let patient = make_store(&format!("{}?timeout_s=2", store.name()))?;
     cluster.wait("it loads within its timeout", async || patient.load(id).await.ok()).await?;
     cluster.kill_all();
@@ -272,7 +272,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
     cluster.finish().await
 }
 
-// P3: an upload goes on at another node, from what was answered on.
+// P3: an upload resumes on another node, after the acknowledged pieces.
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_outlives_its_node() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
@@ -300,12 +300,12 @@ async fn upload_outlives_its_node() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// P1: whatever happens to the cluster, no id comes twice.
+// P1: no id is issued twice, whatever happens to the cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::default().with_short_log((50, 10))).await?;
     let mut last: Option<Id> = None;
-    // Each store leases a block of its own, all of which lie above the earlier ones.
+    // Each store leases its own block, which lies above all earlier ones.
     let mut check = async |when: &str| -> anyhow::Result<()> {
         let store = store(&cluster, when);
         for _ in 0..3 {
@@ -325,7 +325,7 @@ async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
     };
     check("first").await?;
 
-    // A node that gets a snapshot, and leads then.
+    // A node that gets a snapshot and then becomes leader.
     let behind = cluster.follower().await?;
     let had = cluster.status(behind).await?.last_log_index;
     cluster.kill(behind);

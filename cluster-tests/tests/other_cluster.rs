@@ -1,4 +1,4 @@
-//! Two clusters count alike, so a program of one must do nothing in the other. // G4, G5
+//! Two clusters issue the same numbers, so a client of one must have no effect in the other. // G4, G5
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ use tonic_types::StatusExt as _;
 /// How soon a call that names another cluster is refused.
 const REFUSED_WITHIN: Duration = Duration::from_millis(300);
 
-/// One call of each service, and of each kind: with one or many requests, and one or many answers.
+/// One call of each service and of each kind: unary or streaming, in either direction.
 const CALLS: [&str; 14] = [
     "holdfast.v1.State/SetState",
     "holdfast.v1.State/Export",
@@ -88,7 +88,7 @@ fn reason(status: &Status) -> Option<String> {
     status.get_details_error_info().map(|info| info.reason)
 }
 
-/// Forms a new cluster in the place of this one, as `holdfast down --purge; holdfast up` does.
+/// Replaces this cluster with a new one, as `holdfast down --purge; holdfast up` does.
 async fn replace(cluster: &Cluster) -> anyhow::Result<()> {
     let before = cluster.status(0).await?.header.cluster_id;
     cluster.kill_all();
@@ -108,7 +108,7 @@ async fn program_goes_on_in_the_cluster_that_replaced_its_own() -> anyhow::Resul
     let client = cluster.client();
     let program = Program::begin(&client).await?;
     replace(&cluster).await?;
-    // Somebody else comes first, and so has the ids that the program had.
+    // Another client writes first, and so gets the ids that the program had.
     let others = cluster.client().state();
     let stranger = others.get_object_id("stranger", "test").await?;
     ensure!(stranger == program.object, "the test is to find the same number");
@@ -119,7 +119,7 @@ async fn program_goes_on_in_the_cluster_that_replaced_its_own() -> anyhow::Resul
     cluster.finish().await
 }
 
-/// A program that uses everything.
+/// A program that uses every feature.
 struct Program {
     object: i64,
     watch: Watch,
@@ -135,7 +135,7 @@ const TTL: Duration = Duration::from_secs(600);
 impl Program {
     async fn begin(client: &Client) -> anyhow::Result<Program> {
         let state = client.state();
-        // The harness has an object of its own, in another namespace.
+        // The harness has its own object, in another namespace.
         let object = state.get_object_id("ours", "test").await?;
         state.set(object, "key", "ours").await?;
         let watch = client.watch(WatchOptions::default()).await?;
@@ -161,7 +161,7 @@ impl Program {
         let ours = state.get_object_id("ours", "test").await?;
         ensure!(ours != self.object && state.set(ours, "key", "ours").await?.written);
 
-        // What came before is still handed out.
+        // Changes received earlier are still delivered.
         let ended = loop {
             if let Err(error) = self.watch.next().await {
                 break error;

@@ -1,4 +1,4 @@
-//! The status page of real nodes: what each role sees, and what is left without a quorum. // H3 A3
+//! The status page of real nodes: what each role sees, and what remains without a quorum. // H3 A3
 //!
 //! `scripts/test-page` tests it in a browser.
 

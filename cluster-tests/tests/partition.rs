@@ -1,4 +1,4 @@
-//! Links between nodes that carry nothing, in one direction or both, and slow ones.
+//! Links between nodes that are cut in one or both directions, or slow.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::writers::Writers;
 
 async fn start(options: Options) -> anyhow::Result<Cluster> {
-    // Clients that are told of one node stay with it.
+    // Clients that are given one node stay with it.
     Cluster::start(3, Options { network: true, hide_endpoints: true, ..options }).await
 }
 
@@ -24,13 +24,13 @@ async fn cut_leader(
         let leader = cluster.leader_now().await?;
         cut(cluster, &[leader]);
         let at = Instant::now();
-        // An election may have come between the look and the cut.
+        // An election may have happened between the check and the cut.
         (cluster.status(leader).await.ok()?.role == Role::Leader).then_some((leader, at))
     };
     cluster.wait("a leader is cut off", is_cut).await
 }
 
-/// A leader that is cut off is replaced, acknowledges nothing more, and follows once it is heard.
+/// A partitioned leader is replaced, acknowledges nothing more, and follows once it is reconnected.
 // N5 G1 G2
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result<()> {
@@ -65,7 +65,7 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
     let (took, healed) = (Percentiles::of(took), Percentiles::of(healed));
     report("leader cut off: cut to first acknowledged write", &took);
     report("leader cut off: heal to its first linearizable read", &healed);
-    // Longer than after a kill: nothing breaks, so that whoever waits has to run out of patience.
+    // Longer than after a kill, because no connection breaks and every wait has to time out.
     ensure!(took.median() < bound(Duration::from_secs(2)), "{took}");
     ensure!(healed.worst() < bound(Duration::from_secs(5)), "{healed}");
     cluster.finish().await
@@ -90,8 +90,7 @@ async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {
 async fn follower_that_is_not_heard_disturbs_nobody() -> anyhow::Result<()> {
     let cluster = start(Options::default()).await?;
     let object = cluster.client().state().get_object_id("partition", "Test").await?;
-    // It hears its leader, so that it does not stand; nobody hears its answers, so that it counts
-    // for nothing: the other two go on.
+    // It hears its leader, so it starts no election. Its answers are lost, so the other two continue without it.
     let leader = cluster.leader().await?;
     let term = cluster.status(leader).await?.header.term;
     let mute = (0..3).find(|index| *index != leader).context("three nodes")?;
@@ -108,7 +107,7 @@ async fn follower_that_is_not_heard_disturbs_nobody() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// What one node says to one other is lost, in one direction: whoever leads, the three go on.
+/// If one direction of one link is cut, the cluster continues, whichever node leads.
 // N5
 #[tokio::test(flavor = "multi_thread")]
 async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
@@ -131,7 +130,7 @@ async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A node 40 ms away is waited for by nobody, unless it leads.
+/// A node that is 40 ms away delays no write, unless it leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     let cluster = start(Options::default()).await?;
@@ -154,7 +153,7 @@ async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     ensure!(through.best() >= 2 * by, "{through}: faster than the way there and back");
     cluster.heal();
 
-    // Four round trips of 20 s would exceed the limit against hangs.
+    // Four round trips of 20 s would exceed the hang timeout.
     cluster.slow(slow, Duration::from_secs(10))?;
     let far = tokio::time::timeout(HANG, writes(&state, object, "far")).await;
     far.context("it waits for the slow follower")??;
@@ -173,7 +172,7 @@ async fn writes(state: &State, object: i64, key: &str) -> anyhow::Result<Percent
     Ok(Percentiles::of(took))
 }
 
-/// Writers go on through cuts of whoever leads; no acknowledged write is lost, none is there twice.
+/// Writers continue while each leader is cut off in turn. No acknowledged write is lost or applied twice.
 // G1 G4
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_partitions() -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! All that a node writes is for its own user only. With commit 1cde42b, every user could read the log, and with it
-//! the CA's key, in a volume whose root belonged to another user.
+//! Only a node's own user can access its files. At commit 1cde42b, in a volume whose root belonged to another user,
+//! every user could read the log, and thus the CA's key.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
@@ -38,7 +38,7 @@ async fn all_files_are_private_in_a_volume_of_another_user() -> anyhow::Result<(
     let mut node = serve(temp.path(), &data, &ports, "--secure").await?;
     let credential = volume.join("admin.credential");
     wait_for("there is an admin", HANG, async || credential.exists().then_some(())).await?;
-    // A body of this size has a file to itself.
+    // A body of this size gets its own file.
     let body = temp.path().join("body");
     fs::write(&body, vec![7; 300 << 10])?;
     let credential = format!("--credential={}", credential.display());

@@ -1,12 +1,11 @@
-//! The power of all nodes is cut at once, under load, again and again: every write that was
-//! acknowledged before is there afterwards, and every stored object with its body. // G1, N3, P2
+//! The power of all nodes is cut at once, repeatedly and under load. Every acknowledged write survives, and so does
+//! every stored object with its body. // G1, N3, P2
 //!
-//! Each node keeps its data on an ext4 or XFS of its own, which is shut down without a log flush: what was
-//! not synced is gone, as after a power cut. Snapshots and purges are frequent, and in some of the
-//! cuts a follower has just been sent a snapshot, or is being sent one.
+//! Each node has its own ext4 or XFS, which is shut down without a log flush. Unsynced data is lost, as after a power
+//! cut. Snapshots and purges are frequent, and some cuts happen while or just after a follower receives a snapshot.
 //!
-//! `HOLDFAST_POWER_CUT_UNSAFE=1` leaves the syncs out, and then the same test must fail: it shows
-//! that the test can see a loss.
+//! `HOLDFAST_POWER_CUT_UNSAFE=1` disables the syncs. The same test must then fail, which shows that it can detect a
+//! loss.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,18 +23,17 @@ use tokio::sync::watch;
 const NODES: usize = 3;
 /// Sparse: only what is written takes space.
 const DISK_BYTES: u64 = 6 << 30;
-/// Objects that are read back after each cut: the last ones that were acknowledged.
+/// Number of most recently acknowledged objects that are read back after each cut.
 const OBJECTS_CHECKED: usize = 200;
 /// Clients, and so sessions and connections, that the writers share.
 const CLIENTS: u64 = 6;
-/// Values above this size go to a few keys of their writer in turn; smaller ones each to a new key.
+/// Larger values rotate through a few keys per writer. Smaller ones each get a new key.
 const KEPT_BYTES_MAX: usize = 4096;
 const LARGE_KEYS: u64 = 3;
-/// At full scale the state grows to over 1 GB, and its snapshot yields to writers that fill all processors.
+/// At full scale the state exceeds 1 GB, and its snapshot yields to writers that saturate all CPUs.
 const LARGE_SNAPSHOT_MAX: Duration = Duration::from_secs(600);
 
-/// What the writers know: for each key the number of the last acknowledged write, and of one that
-/// was sent later and not answered.
+/// What the writers know about a key: the number of the last acknowledged write, and of any later unanswered one.
 #[derive(Debug, Default, Clone, Copy)]
 struct Known {
     acked: Option<u64>,
@@ -44,7 +42,7 @@ struct Known {
 
 type Ledger = BTreeMap<String, Known>;
 
-/// Acknowledged objects, and the numbers that their bodies follow from, in the order in which they were saved.
+/// Acknowledged objects in save order, with the numbers from which their bodies are derived.
 type Objects = Vec<(Id, u64)>;
 
 /// Makes a disk of that size.
@@ -128,13 +126,13 @@ impl std::fmt::Display for Totals {
 
 /// A cluster on disks that can lose their power.
 struct Bed {
-    // Before the disks: its processes must be gone when they are unmounted.
+    // Declared before the disks, because its processes must exit before the unmount.
     cluster: Cluster,
     disks: Vec<LoopFs>,
     object: i64,
     ledger: Ledger,
     objects: Objects,
-    /// Numbers of writes, never given twice, so that a value tells which write it is of.
+    /// The next write number. Numbers are unique, so a value identifies its write.
     next: Arc<AtomicU64>,
 }
 
@@ -144,7 +142,7 @@ impl Bed {
         for _ in 0..NODES {
             disks.push(make_disk(base, DISK_BYTES)?);
         }
-        // Entries hold many requests under load: these are a few snapshots and purges a second.
+        // Under load each entry holds many requests, so this gives a few snapshots and purges per second.
         let mut args = vec!["--snapshot-every-entries=20", "--log-keep-entries=5"];
         if is_unsafe {
             args.push("--unsafe-no-sync");
@@ -160,7 +158,7 @@ impl Bed {
         Ok(Bed { cluster, disks, object, ledger, objects, next })
     }
 
-    /// Load, cut, restart, comparison.
+    /// Runs one round: load, cut, restart and comparison.
     async fn round(mut self, cut: usize, totals: &mut Totals) -> anyhow::Result<Bed> {
         let load = Load::start(&self.cluster, self.object, &self.next);
         let prepared = self.until_the_cut(cut, &load, totals).await;
@@ -185,8 +183,8 @@ impl Bed {
         Ok(self)
     }
 
-    /// Returns at a moment with enough acknowledgements since the last cut, which in every other
-    /// round is one at which a follower gets, or has just got, a snapshot.
+    /// Waits for enough acknowledgements since the last cut. In every other round, also waits until a follower is
+    /// receiving or has just received a snapshot.
     async fn until_the_cut(
         &self,
         cut: usize,
@@ -198,7 +196,7 @@ impl Bed {
         if !cut.is_multiple_of(2) {
             self.cluster.kill(follower);
         }
-        // Of all running nodes, because any of them may lead next.
+        // Ask all running nodes, because any of them may lead next.
         let statuses = async || {
             let asked = self.cluster.running().into_iter().map(|index| self.cluster.status(index));
             futures::future::try_join_all(asked).await
@@ -223,13 +221,13 @@ impl Bed {
             wait_for("the follower has installed a snapshot", within, is_installed).await?;
             totals.installs += 1;
         } else {
-            // Somewhere in the follower's start, its first votes, or the snapshot.
+            // Pick a random time during the follower's start, its first votes, or the snapshot.
             tokio::time::sleep(Duration::from_millis(rand::random_range(0..800))).await;
         }
         Ok(())
     }
 
-    /// Compares every key with what the writers know; settles what they did not.
+    /// Compares every key with what the writers know, and resolves their unanswered writes.
     async fn compare(&mut self) -> anyhow::Result<usize> {
         let state = self.cluster.client().state();
         let items = state.list(self.object).await.context("read everything back")?;
@@ -244,7 +242,7 @@ impl Bed {
                 lost.push(format!("{key}: {known:?}, and there is {number:?}"));
             }
             checked += usize::from(number.is_some());
-            // From now on what stands is as good as acknowledged: it was read.
+            // The value has been read, so from now on it counts as acknowledged.
             *known = Known { acked: number, maybe: None };
             found.remove(key);
         }
@@ -256,7 +254,7 @@ impl Bed {
         Ok(checked)
     }
 
-    /// Reads the objects back that were acknowledged last.
+    /// Reads back the most recently acknowledged objects.
     async fn compare_objects(&self) -> anyhow::Result<usize> {
         let store = ClusterStore::of_client(&self.cluster.client());
         let late = &self.objects[self.objects.len().saturating_sub(OBJECTS_CHECKED)..];
@@ -267,7 +265,7 @@ impl Bed {
         Ok(late.len())
     }
 
-    /// Ends the processes before the disks go.
+    /// Stops the processes before the disks are removed.
     fn end(self) {
         self.cluster.kill_all();
     }
@@ -294,7 +292,7 @@ impl Load {
             stop: watch::channel(false).0,
             writers: tokio::task::JoinSet::new(),
         };
-        // These save objects, some small and some by uploads.
+        // These clients save objects, some small and some by upload.
         for client in clients.iter().take(scale(2, 1)) {
             let store = ClusterStore::of_client(client);
             let (next, objects) = (Arc::clone(next), Arc::clone(&load.objects));
@@ -363,7 +361,7 @@ impl Writer {
             self.note(&key, |known| known.maybe = Some(number));
             let answer = tokio::select! {
                 answer = state.set(self.object, &key, value) => answer,
-                // Sent, and never answered: it may be there or not.
+                // The write was sent but not answered, so it may or may not be applied.
                 _ = self.stop.wait_for(|stop| *stop) => return,
             };
             match answer {
@@ -373,7 +371,7 @@ impl Writer {
                     self.note(&key, |known| *known = Known { acked: Some(number), maybe: None });
                 }
                 Ok(lost) => panic!("nobody else writes {key}, and it lost to {lost:?}"),
-                // Its outcome is open, and another write to the key would confuse two of them.
+                // Stop: the outcome is unknown, and another write to the key would make two unknown.
                 Err(_) => return,
             }
         }
@@ -399,13 +397,13 @@ async fn keep(
             saved = store.save(&object) => saved,
             _ = stop.wait_for(|stop| *stop) => return,
         };
-        // Whether it is there is open.
+        // It is unknown whether the object was saved.
         let Ok(id) = saved else { return };
         objects.lock().expect("no writer panics while it holds this lock").push((id, number));
     }
 }
 
-/// The body of an object: a value, or for one in eight several, which take more than a save may have.
+/// The body of an object: one value or, for one object in eight, several values that exceed the size of a single save.
 fn body_of(number: u64) -> Vec<u8> {
     let value = value_of(number);
     match number % 8 {
@@ -414,8 +412,7 @@ fn body_of(number: u64) -> Vec<u8> {
     }
 }
 
-/// The value of a write: its number, and bytes that follow from it; 200 bytes to 1 MiB, most of
-/// them small.
+/// The value of a write: its number, and bytes derived from it. Sizes range from 200 bytes to 1 MiB, mostly small.
 fn value_of(number: u64) -> Vec<u8> {
     let mut random = Random(number);
     let length = match random.next() % 100 {
@@ -433,12 +430,12 @@ fn value_of(number: u64) -> Vec<u8> {
     value
 }
 
-/// Which write a value is of.
+/// The number of the write that produced a value.
 fn number_of(value: &[u8]) -> Option<u64> {
     value.first_chunk().map(|number| u64::from_be_bytes(*number))
 }
 
-/// SplitMix64: bytes that follow from a seed, fast.
+/// SplitMix64, a fast generator of bytes from a seed.
 struct Random(u64);
 
 impl Random {

@@ -1,4 +1,4 @@
-//! Waiting for a change source: first come, first served, and told at once.
+//! Waiting for a change source: waiters are served in order, and notified at once.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use holdfast_cluster_tests::{
 };
 use tokio::time::Instant;
 
-/// From a release to the grant at the next in line.
+/// Maximum time from a release to the next waiter's grant.
 const PUSHED_MAX: Duration = millis(100);
 const PUSHED_MEDIAN_MAX: Duration = millis(20);
 
@@ -38,7 +38,7 @@ async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Resul
     // Asking again changes nothing.
     let again = sources.await_claim(queue[1].id, source).await?;
     ensure!(again == Awaited::Waiting { ahead: 1 }, "{again:?}");
-    // Every tenth dies, every tenth leaves.
+    // Every tenth waiter dies, and every tenth leaves.
     let mut expected = Vec::new();
     for (nth, waiter) in queue.iter().enumerate() {
         match nth % 10 {
@@ -48,7 +48,7 @@ async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Resul
         }
     }
 
-    // The one who waits is at another node than the one who releases.
+    // The waiter uses a different node than the releasing owner.
     let watching = cluster.client_on(cluster.follower().await?);
     let mut watch = watch(&watching, source).await?;
     let mut took = Vec::new();
@@ -60,7 +60,7 @@ async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Resul
         ensure!(master == waiter.master, "master {master} instead of {}", waiter.master);
         ensure!(next > token, "the fence went from {token} to {next}");
         token = next;
-        // Nobody overtakes, not even for a moment.
+        // No claim jumps the queue, even briefly.
         let claimed = sources.claim(owner.id, source).await?;
         ensure!(matches!(claimed, Claimed::AlreadyClaimed(_)), "{claimed:?}");
     }
@@ -94,7 +94,7 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     ensure!(took <= TTL + bound(millis(350)), "{took:?}");
     ensure!(heir.release(source, token).await?, "it was ours");
 
-    // Who does not wait any more gets nothing.
+    // A lease that has stopped waiting gets nothing.
     let owner = holder(&client, "owner", LONG_TTL).await?;
     let Claimed::Granted { token } = owner.claim(source).await? else { bail!("it was free") };
     tokio::select! {
@@ -108,21 +108,21 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A change of leader forgets the time that is in no log entry yet. Entries without requests came a second
-/// apart, so a lead that moved more often kept a dead owner's claims for ever.
+/// A new leader loses the cluster time that is not yet in a log entry. Regression: ticks came a second apart, so more
+/// frequent leader changes kept a dead owner's claims forever.
 // M4 M7
 #[tokio::test(flavor = "multi_thread")]
 async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()> {
     const TTL: Duration = Duration::from_secs(3);
     const MOVES_EVERY: Duration = millis(900);
-    /// M7, and what it adds when the leader changes, but for the elections.
+    /// The bound of M7, plus its allowance for leader changes, excluding the elections themselves.
     const LATE_MAX: Duration = millis(250 + 100 + 1000);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
     let heir = holder(&client, "heir", LONG_TTL).await?;
     let first = Instant::now();
-    // A round shows nothing if a busy machine moved the lead less than twice within the ttl.
+    // A round proves nothing if a busy machine moved leadership less than twice within the ttl.
     let (took, elections) = loop {
         let began = claim_and_die(&client, source, TTL).await?;
         let mut elections = Vec::new();
@@ -155,8 +155,7 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
     cluster.finish().await
 }
 
-/// Whoever waits goes on waiting while the cluster cannot answer, however long that takes, and so does
-/// who begins meanwhile.
+/// Waiters keep waiting for as long as the cluster cannot answer, including those that start during the outage.
 // C6 G3
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
@@ -168,7 +167,7 @@ async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
     let Claimed::Granted { mut token } = owner.claim(source).await? else { bail!("it was free") };
     let impatient = cluster.client_with(|config| config.call_timeout = CALL_TIMEOUT);
     let open = async |name: &str| {
-        // An attempt that timed out may open its lease later, so each attempt has another name.
+        // An attempt that timed out may still open its lease later, so each attempt uses a new name.
         let opened = async || {
             holder(&impatient, &format!("{name}-{}", rand::random::<u32>()), LONG_TTL).await.ok()
         };
@@ -182,7 +181,7 @@ async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
     cluster.kill(leader);
     cluster.kill(follower);
     let late = tokio::spawn(async move { (late.await_claim(source).await, late) });
-    // Not a wait for something: the time that nobody is to give up in.
+    // A deliberate sleep, during which no waiter may give up.
     tokio::time::sleep(CALL_TIMEOUT * 4).await;
     ensure!(!early.is_finished() && !late.is_finished(), "they gave up");
     cluster.start_node(leader)?;
@@ -199,7 +198,7 @@ async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Claims a change source under a lease that nobody renews. Returns a time just before the lease was opened.
+/// Claims a change source under a lease that is never renewed. Returns a time just before the lease was opened.
 async fn claim_and_die(client: &Client, source: i64, ttl: Duration) -> anyhow::Result<Instant> {
     let instance = Instance::random();
     let claimed = async || {
@@ -215,7 +214,7 @@ async fn claim_and_die(client: &Client, source: i64, ttl: Duration) -> anyhow::R
     wait_for("a claim is granted before its lease expires", HANG, claimed).await
 }
 
-/// Waits until so many leases wait for a change source.
+/// Waits until `length` leases are queued for a change source.
 async fn queue_becomes(client: &Client, source: i64, length: u64) -> anyhow::Result<()> {
     let (sources, probe) = (client.change_sources(), lease(client, "probe", LONG_TTL).await?);
     let is_so = async || {

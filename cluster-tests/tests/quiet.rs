@@ -1,8 +1,7 @@
-//! An idle cluster is quiet, also with one follower down.
+//! An idle cluster uses little CPU, even with one follower down.
 //!
-//! Regression: openraft 0.10 awaits its back-off inside the stream of requests, so a transport that
-//! fails before it takes one from that stream is called again at once, for ever: 0.8 of a core with
-//! one follower down.
+//! Regression: openraft 0.10 awaits its back-off inside the request stream. A transport that fails before reading from
+//! that stream is thus retried at once, forever. That took 0.8 of a core with one follower down.
 
 use std::process::Command;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use holdfast_cluster_tests::{
 };
 use tokio::time::Instant;
 
-/// Of one core, for all live nodes together.
+/// Maximum share of one core, for all live nodes together.
 const SHARE_MAX: f64 = 0.05;
 /// Far above an idle cluster without optimisation, and far below a node that spins.
 const SPINNING: f64 = 0.25;
@@ -29,7 +28,7 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
     let term = cluster.status(leader).await?.header.term;
     let pids: Vec<u32> = cluster.running().into_iter().filter_map(|i| cluster.pid(i)).collect();
     ensure!(pids.len() == 2, "two nodes are alive");
-    // What the start has left to do is done, and reconnecting has come to its usual pace.
+    // Let startup work finish, and reconnects settle to their usual pace.
     tokio::time::sleep(Duration::from_secs(2)).await;
 
     let (before, begin) = (cpu_time(&pids)?, Instant::now());
@@ -48,7 +47,8 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Regression: sled's flusher synced twice a second. A [`Cluster`] has an open session, which needs rare ticks.
+/// Regression: sled's flusher synced twice a second. A [`Cluster`] is not used here, because its open session needs
+/// occasional ticks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_clients_does_not_sync() -> anyhow::Result<()> {
     if !Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success()) {

@@ -1,5 +1,5 @@
-//! A full quota and a full disk: growth is refused with the reason and the numbers, everything that
-//! keeps masters alive goes on, and there is room again without anybody's help. // G9
+//! A full quota and a full disk. Growth is refused with the reason and the numbers, everything that keeps masters alive
+//! continues, and space is reclaimed without an operator. // G9
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,18 +20,18 @@ use crate::status::verdict;
 
 /// A quota of four of the longest values.
 const QUOTA: u64 = 4 << 20;
-/// A twentieth of what fits in.
+/// A twentieth of the quota.
 const VALUE_BYTES: usize = 200 << 10;
 /// Short in a timed run, so that a master whose keep-alives are held up is lost within the test.
 const TTL: Duration = Duration::from_secs(2);
-/// What is kept free of a disk for three nodes, 128 MiB for each: when growth is refused, up to 32 MiB
-/// of rows wait at each node for a checkpoint.
+/// Disk space kept free for three nodes, 128 MiB each. When growth is refused, each node may still have up to 32 MiB of
+/// rows waiting for a checkpoint.
 const FLOOR: u64 = 3 * (128 << 20);
 const DISK: u64 = 2 << 30;
-/// How long the node may take to notice that there is room again: two looks.
+/// How long the node may take to notice free space: two disk checks.
 const NOTICED_WITHIN: Duration = millis(2_500);
 
-/// A master at work: it holds a lease and a change source, and neither may be lost.
+/// A working master. It holds a lease and a change source, and must lose neither.
 pub(crate) struct AtWork {
     client: Client,
     holder: LeaseHolder,
@@ -48,21 +48,21 @@ impl AtWork {
         client.state().set(object, "last", "00000000").await?;
         let source = client.change_sources().find_id("owned").await?;
         let spare = client.change_sources().find_id("spare").await?;
-        // A master that is known: with its name comes growth.
+        // Register a master now, because a new name would count as growth.
         client.masters().find_id("known").await?;
         let holder = holder(&client, "at-work", bound(TTL)).await?;
         let Claimed::Granted { token } = holder.claim(source).await? else { bail!("it is free") };
         Ok(AtWork { client, holder, source, token, object, spare })
     }
 
-    /// Everything that must go on when nothing may grow.
+    /// Checks everything that must keep working when growth is refused.
     async fn goes_on(&self, round: u32) -> anyhow::Result<()> {
         let state = self.client.state();
         state.set(self.object, "last", format!("{round:08}")).await.context("an overwrite")?;
         self.keeps_its_claims().await
     }
 
-    /// Everything that must go on when nothing may be stored.
+    /// Checks everything that must keep working when nothing may be stored.
     pub(crate) async fn keeps_its_claims(&self) -> anyhow::Result<()> {
         let sources = self.client.change_sources();
         self.holder.check().context("the lease")?;
@@ -72,7 +72,7 @@ impl AtWork {
             bail!("nobody else wants it");
         };
         ensure!(self.holder.release(self.spare, token).await.context("a release")?);
-        // A session of its own, a lease of a known master, and its end.
+        // Open a new session and a lease for a known master, then close the lease.
         let known = holder(&self.client, "known", bound(TTL)).await.context("a lease")?;
         known.close().await.context("the end of a lease")?;
         let owner = sources.get(self.source).await?.and_then(|source| source.claimant);
@@ -81,7 +81,7 @@ impl AtWork {
     }
 }
 
-/// Values of one object, until one is refused.
+/// The values of one object, added until one is refused.
 struct Pile {
     client: Client,
     object: i64,
@@ -101,7 +101,7 @@ impl Pile {
         Ok(())
     }
 
-    /// Grows until that is refused, for this reason; returns what the refusal says.
+    /// Adds values until that is refused for this reason, and returns the refusal.
     async fn grow_until(&mut self, reason: &str, most: u32) -> anyhow::Result<Error> {
         while self.values < most {
             match self.grow().await {
@@ -194,7 +194,7 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
     ensure!(counted.is_some_and(|count| count >= f64::from(round)), "{counted:?}");
     status_says(&cluster, 6, "quota-full: ")?;
 
-    // Room for one value is room for one value, at once.
+    // Deleting one value immediately makes space for exactly one.
     pile.shrink().await?;
     pile.grow().await.context("as much as was deleted")?;
     ensure!(pile.grow().await.is_err(), "and no more");
@@ -214,7 +214,7 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
 async fn at_the_quota_and_one_byte_beyond() -> anyhow::Result<()> {
     let args = ["--quota-bytes", &QUOTA.to_string()].map(str::to_owned).to_vec();
     let cluster = Cluster::start(3, Options { args, ..Options::default() }).await?;
-    // A follower passes the leader's refusal on, numbers and all.
+    // A follower forwards the leader's refusal, including its numbers.
     let mut both = Raw::on_leader_and_follower(&cluster).await?;
     for raw in &mut both {
         let object = raw.object("edge", "Test").await?;
@@ -231,16 +231,16 @@ async fn at_the_quota_and_one_byte_beyond() -> anyhow::Result<()> {
         let info = refused.get_details_error_info().context("the reason")?;
         ensure!(info.reason == "QUOTA_FULL" && info.metadata["applied"] == "no", "{info:?}");
         let told = |name: &str| info.metadata[name].parse::<u64>();
-        // Nothing else is written, and a refusal changes nothing; so what is left is known.
+        // Nothing else is written, and a refusal changes nothing, so the remaining quota is known.
         let (left, asked) = (QUOTA - told("actual")?, told("asked")?);
-        // What comes with a value whose name is as long.
+        // The overhead of a value with a name of the same length.
         let beside = asked - VALUE_BYTES as u64;
         let name = format!("value-{}", "x".repeat(number_of_values.to_string().len()));
         let fits = usize::try_from(left - beside)?;
         let beyond = raw.set(object, &name, &vec![b'7'; fits + 1]).await;
         ensure!(beyond.is_err(), "one byte beyond {left} was taken");
         raw.set(object, &name, &vec![b'7'; fits]).await.context("as much as is left")?;
-        // Make room for the other one.
+        // Free the quota for the next pass.
         for value in 0..number_of_values {
             ensure!(raw.delete(object, &format!("value-{value}")).await?);
         }
@@ -254,7 +254,7 @@ pub(crate) fn free(path: &Path) -> anyhow::Result<u64> {
     Ok(stat.f_bavail * stat.f_frsize)
 }
 
-/// Takes space until only so much is left.
+/// Uses up space until only `leave` bytes are free.
 fn fill(path: &Path, leave: u64) -> anyhow::Result<PathBuf> {
     let filler = path.join("filler");
     let file = std::fs::File::create(&filler)?;
@@ -308,7 +308,7 @@ async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Resu
     cluster.finish().await
 }
 
-/// Regression: what was deleted took its space on the disk until the node was started again.
+/// Regression: deleted data kept its disk space until the node was restarted.
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_data_takes_no_disk_space_before_long() -> anyhow::Result<()> {
     let values = scale(2_000, 400);
@@ -330,7 +330,7 @@ async fn deleted_data_takes_no_disk_space_before_long() -> anyhow::Result<()> {
         pile.shrink().await?;
     }
     for index in 0..cluster.size() {
-        // What changes the state next gives the rows to the thread that writes them.
+        // The next state change hands the rows to the thread that writes them.
         let is_small = async || {
             pile.client.state().set(pile.object, "last", "1").await.ok()?;
             (state_bytes(index)? < full / 2).then_some(())
@@ -366,7 +366,7 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
         pile.grow().await.context("the other two have room")?;
         at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
     }
-    // It is given the lead once more, and does not keep it.
+    // If it is made leader again, it hands over again.
     admin.move_lead(Some(1)).await?;
     cluster.leader_other_than(0, bound(NOTICED_WITHIN)).await?;
     std::fs::remove_file(filler)?;

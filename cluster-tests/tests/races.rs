@@ -1,6 +1,5 @@
-//! Clients on all nodes race to create the same keys and to claim the same change sources, while
-//! the leader is killed again and again: there is one winner each time, and nobody notices more
-//! than a delay.
+//! Clients on all nodes race to create the same keys and claim the same change sources, while the leader is killed
+//! repeatedly. Each race has one winner, and clients notice only a delay.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,10 +15,9 @@ use holdfast_cluster_tests::{
 use tokio::sync::{Barrier, watch};
 use tokio::time::Instant;
 
-/// A race opens every so often.
-/// Short enough that a race meets nearly every election.
+/// The interval between races. It is short enough that nearly every election overlaps a race.
 const OPEN_EVERY: Duration = millis(50);
-/// Races in flight at small scale, at most: an unoptimised cluster cannot keep the pace.
+/// Maximum races in flight at small scale, because an unoptimised cluster cannot keep the pace.
 const IN_FLIGHT_MAX: usize = 2;
 const DOWN_FOR: Duration = millis(500);
 
@@ -27,7 +25,7 @@ fn clients() -> usize {
     scale(32, 6)
 }
 
-/// What one client saw of one race, all of it answers.
+/// One client's answers in one race.
 #[derive(Debug, Clone)]
 struct Seen {
     client: usize,
@@ -38,7 +36,7 @@ struct Seen {
     value: Vec<u8>,
     mod_revision: u64,
     source: i64,
-    /// First and second round; the winner of the first gives the source back in between.
+    /// The first and second round. The first winner releases the source in between.
     rounds: [Round; 2],
 }
 
@@ -57,13 +55,13 @@ struct Racer {
     lease: u64,
 }
 
-/// A race that has opened, and when it may come to its second round.
+/// A race that has started, and when its second round may begin.
 #[derive(Debug)]
 struct Race {
     number: usize,
     between: Barrier,
     released: Barrier,
-    /// When the client that finished first began and ended.
+    /// The start and end time of the first client to finish.
     span: OnceLock<(Instant, Instant)>,
 }
 
@@ -151,7 +149,7 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// How many finished races met an outage, by the span of one client each.
+/// How many finished races overlapped an outage, judged by one client's span each.
 fn overlapping(races: &[Arc<Race>], kills: &[Kill]) -> usize {
     let spans = races.iter().filter_map(|race| race.span.get());
     spans.filter(|(began, ended)| kills.iter().any(|kill| kill.overlaps(*began, *ended))).count()
@@ -172,8 +170,7 @@ async fn racers(cluster: &Cluster) -> anyhow::Result<Vec<Racer>> {
     Ok(racers)
 }
 
-/// Takes part in every race, each in a task of its own: one that is held up by an election does not
-/// keep its client from the next.
+/// Takes part in every race, each in its own task, so that a race delayed by an election does not block the next.
 async fn run(
     racer: Racer,
     mut opened: watch::Receiver<Vec<Arc<Race>>>,
@@ -184,7 +181,7 @@ async fn run(
     let mut all = Vec::new();
     let mut next = 0;
     loop {
-        // Read first, so that no race opens unseen before the end.
+        // Read this first, so that no race can start unnoticed before the end.
         let is_over = over.load(Ordering::SeqCst);
         let races: Vec<Arc<Race>> = opened.borrow_and_update()[next..].to_vec();
         next += races.len();
@@ -291,7 +288,7 @@ fn check_race(race: &[&Seen]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every acknowledged write is there, as every node tells it by itself.
+/// Checks that every node has every acknowledged write locally.
 async fn check_durable(cluster: &Cluster, by_race: &[Vec<&Seen>]) -> anyhow::Result<()> {
     cluster.same_state().await?;
     let object = cluster.client().state().get_object_id("races", "Test").await?;

@@ -1,4 +1,4 @@
-//! README.md says what is so: its commands run and print what it says, its Rust is that of an example.
+//! README.md is accurate: its commands run and print what it says, and its Rust matches an example program.
 
 use std::path::Path;
 use std::process::Output;
@@ -9,10 +9,10 @@ use holdfast_cluster_tests::{Ended, HANG, User, holdfast, slow_elections};
 
 /// The address of the first node, on the default ports.
 const FIRST_NODE: &str = "127.0.0.1:7480";
-/// What a command prints stands behind it.
+/// The marker that precedes a command's expected output.
 const PRINTS: &str = "#=>";
 
-/// A directory to run commands in, with a local cluster of its own. Dropping it deletes both.
+/// A directory for running commands, with its own local cluster. Dropping it deletes both.
 struct Scratch(User);
 
 impl Scratch {
@@ -45,7 +45,7 @@ impl Scratch {
             return self.status(&command);
         }
         let output = self.run(&command)?;
-        // A create that loses says no.
+        // A create that loses exits with 1.
         let expected = i32::from(prints.is_some_and(|prints| prints.contains("exists")));
         ensure!(output.status.code() == Some(expected), "{command}: {output:?}");
         if let Some(prints) = prints {
@@ -75,7 +75,7 @@ impl Scratch {
     }
 }
 
-/// A text without what differs from run to run: numbers, and how many blanks there are.
+/// Strips what differs between runs from a text: numbers and the amount of whitespace.
 fn shape(text: &str) -> String {
     let words = text.split_whitespace().map(|word| match word.parse::<u64>() {
         Ok(_) => "N",

@@ -1,5 +1,5 @@
-//! A node that cannot reach a leader says so at `/readyz` within one election time-out, and why;
-//! `/livez` speaks of the process alone. // N5, G3
+//! A node that cannot reach a leader reports that, and why, at `/readyz` within one election time-out. `/livez` covers
+//! only the process. // N5, G3
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::metrics::Exposition;
 
-/// The longest election time-out by default, and time for a look every 10 ms.
+/// The longest default election time-out, plus time for polling every 10 ms.
 const NOT_READY_WITHIN: Duration = millis(300 + 50);
 
 async fn ready(cluster: &Cluster, index: usize) -> anyhow::Result<Page> {
@@ -33,8 +33,8 @@ async fn becomes(cluster: &Cluster, index: usize, status: u16) -> anyhow::Result
         .await
 }
 
-/// Kills two of three nodes, the follower first. Returns the one that is left, which has this role, and the time
-/// of the second kill.
+/// Kills two of three nodes, the follower first. Returns the survivor, which has this role, and the time of the second
+/// kill.
 async fn leave_alone(cluster: &Cluster, role: Role) -> anyhow::Result<(usize, Instant)> {
     let began = Instant::now();
     loop {
@@ -46,7 +46,7 @@ async fn leave_alone(cluster: &Cluster, role: Role) -> anyhow::Result<(usize, In
         becomes(cluster, left, 200).await?;
         cluster.kill(second);
         let lost = Instant::now();
-        // An election may have come between the look and the kill.
+        // An election may have happened between the check and the kill.
         if (cluster.status(left).await?.role == Role::Leader) == (role == Role::Leader) {
             return Ok((left, lost));
         }
@@ -78,7 +78,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     })
     .await?;
     report("not ready after the leader was killed", format!("{} ms", lost.elapsed().as_millis()));
-    // With long election timeouts, its calls fail before the silence counts.
+    // With long election timeouts, its calls fail before the leader's silence times out.
     let reasons = [
         "no contact with the leader, n",
         "no leader is known in term ",
@@ -89,7 +89,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     let alive = http::get(&cluster.endpoint(left), "/livez").await?;
     ensure!((alive.status, alive.body.as_str()) == (200, "alive\n"), "{alive:?}");
 
-    // What it is asked meanwhile is held, and seen to be.
+    // Calls made meanwhile are held, and reported as held.
     let state = cluster.client_only(left).state();
     let held = tokio::spawn(async move { state.get_object_id("held", "Test").await });
     cluster
@@ -142,7 +142,7 @@ async fn logs_are_json_where_that_is_asked_for() -> anyhow::Result<()> {
     let args = ["--log-format", "json"].map(str::to_owned).to_vec();
     let cluster = Cluster::start(1, Options { args, ..Options::default() }).await?;
     let log = cluster.log(0)?;
-    // The harness notes each start in a line of its own.
+    // The harness logs a line for each start.
     let lines = log.lines().filter(|line| !line.starts_with("--- "));
     let events: Vec<Value> = lines
         .map(|line| serde_json::from_str(line).with_context(|| line.to_owned()))
@@ -179,7 +179,7 @@ fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()>
     Ok(())
 }
 
-/// Regression: `members invite` right behind `systemctl start` found no file.
+/// Regression: `members invite` right after `systemctl start` found no file.
 #[test]
 fn a_new_cluster_has_its_admin_when_its_unit_has_started() -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);

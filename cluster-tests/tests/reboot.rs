@@ -9,7 +9,7 @@ use anyhow::ensure;
 use holdfast_cluster_tests::loopfs::{self, LoopFs, Overlay};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
 
-/// Sparse, and above the disk that a node keeps free.
+/// Sparse, and larger than the space that a node keeps free.
 const DISK_BYTES: u64 = 1 << 30;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,7 +27,7 @@ async fn a_data_directory_is_recognised_after_a_reboot() -> anyhow::Result<()> {
     survives(dir, || swap(&mut ext4)).await?;
 
     let mut ext4 = disks()?;
-    // The second one takes the number of the first.
+    // The second overlay will get the first one's device number.
     let mut overlays = vec![Overlay::mount(&ext4[0])?, Overlay::mount(&ext4[1])?];
     let dir = overlays[0].path().join("node");
     survives(dir, || {
@@ -39,14 +39,14 @@ async fn a_data_directory_is_recognised_after_a_reboot() -> anyhow::Result<()> {
     .await
 }
 
-/// Reboots, and mounts the disks in the opposite order of the last time.
+/// Reboots, and mounts the disks in reverse order.
 fn swap(disks: &mut [LoopFs]) -> anyhow::Result<()> {
     loopfs::reboot_in_other_order(disks)?;
     disks.reverse();
     Ok(())
 }
 
-/// Whether a node goes on in that directory after a reboot that has changed its device number.
+/// Checks that a node still runs on that directory after a reboot has changed its device number.
 async fn survives(
     dir: PathBuf,
     mut reboot: impl FnMut() -> anyhow::Result<()>,

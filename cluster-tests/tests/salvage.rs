@@ -1,7 +1,7 @@
-//! Small damage in the only directory costs only what it has hit, and only with `--salvage`. // N6, N12
+//! With `--salvage`, and only with it, minor damage in the only directory costs just the damaged data. // N6, N12
 //!
-//! Regressions: one bit in an old log entry blocked the start, `recover` and `backup --data-dir`. One bad body
-//! made `recover` refuse the whole state.
+//! Regressions: one bit in an old log entry blocked the start, `recover` and `backup --data-dir`. One bad body made
+//! `recover` refuse the whole state.
 
 use std::path::Path;
 
@@ -30,7 +30,7 @@ async fn a_single_node_loses_only_what_is_damaged() -> anyhow::Result<()> {
     let kept = store(&cluster, 0).save(&Object::new("Job", body(2))).await?;
     cluster.stop(0).await?;
 
-    // The stored state has the damaged entry.
+    // The stored state already includes the damaged entry.
     damage_entry(&dir, "in-the-state")?;
     for line in ["recover @/n1", "backup @/file --data-dir @/n1"] {
         ensure!(cluster.json(line)?["lost"] == json!({ "entries": null, "objects": [] }));
@@ -43,7 +43,7 @@ async fn a_single_node_loses_only_what_is_damaged() -> anyhow::Result<()> {
     cluster.json("state set poller in-the-damage 3")?;
     cluster.stop(0).await?;
 
-    // The earlier state with the later log, as after a crash.
+    // Combine the earlier state with the later log, as after a crash.
     copy_dir(&behind, &hit)?;
     std::fs::remove_dir_all(hit.join("raft-log"))?;
     copy_dir(&dir.join("raft-log"), &hit.join("raft-log"))?;

@@ -1,5 +1,5 @@
-//! Many processes save trees at once, into a cluster and into a directory, and some are killed midway: every id
-//! is given out once, every tree that was acknowledged loads back equal, and nobody ever sees a part of one.
+//! Many processes save trees concurrently, to a cluster and to a directory, and some are killed midway. Every id is
+//! issued once, every acknowledged tree loads back unchanged, and no reader sees a partial tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ async fn savers(uri: &str) -> anyhow::Result<String> {
     let looker = tokio::spawn(look(store.clone(), is_over));
     let running = (0..processes).map(|nth| {
         let name = format!("saver-{nth}");
-        // A quarter of them is killed, each at another point.
+        // A quarter of the savers are killed, each at a different point.
         let rounds_to_live = (nth % 4 == 3).then_some(rounds * nth / processes);
         let started = SaverProcess::start(uri, &name, rounds);
         tokio::spawn(async move { run(started?, rounds_to_live).await.context(name) })
@@ -76,7 +76,7 @@ async fn savers(uri: &str) -> anyhow::Result<String> {
         let said = (&tree.root().metadata["saver"], &tree.root().metadata["round"]);
         ensure!(said == (name, &round.to_string()), "{id} is {said:?} and not {name} {round}");
     }
-    // What was not acknowledged may be there, but only whole.
+    // An unacknowledged tree may exist, but only completely.
     for id in &roots {
         saver::check(&store.load(*id).await?)?;
     }
@@ -90,7 +90,7 @@ async fn savers(uri: &str) -> anyhow::Result<String> {
     ))
 }
 
-/// Follows a saver to its end, or kills it once it has saved so much.
+/// Follows a saver to its end, or kills it after the given number of saves.
 async fn run(
     mut saver: SaverProcess,
     rounds_to_live: Option<usize>,
@@ -106,7 +106,7 @@ async fn run(
     Ok(saved)
 }
 
-/// Looks at all there is, again and again; each look must find whole trees.
+/// Lists all objects repeatedly. Each listing must contain only complete trees.
 async fn look(store: Arc<dyn Store>, is_over: watch::Receiver<bool>) -> anyhow::Result<usize> {
     let mut looks = 0;
     while !*is_over.borrow() {
@@ -120,14 +120,14 @@ async fn look(store: Arc<dyn Store>, is_over: watch::Receiver<bool>) -> anyhow::
     Ok(looks)
 }
 
-/// The roots at one moment, at which there are as many leaves as they have.
+/// Lists the roots at one revision, and checks that the number of leaves matches them.
 async fn trees(store: &Arc<dyn Store>) -> anyhow::Result<BTreeSet<Id>> {
     let listing = tokio::time::timeout(HANG, whole_listing(store)).await;
     let all = listing.with_context(|| format!("no listing was whole within {HANG:?}"))??;
     saver::roots(&all)
 }
 
-/// All there is at one moment. A listing that breaks off with its node is begun again.
+/// Lists all objects at one revision, restarting if the listing's node fails.
 async fn whole_listing(store: &Arc<dyn Store>) -> Result<Vec<Listed>, Error> {
     loop {
         let listed = store.records(Filter::default()).try_collect().await;

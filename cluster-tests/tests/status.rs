@@ -1,5 +1,5 @@
-//! The command line as people and scripts see it: what it prints, in which shape, and with which
-//! exit code. A local cluster is started, looked at, broken and mended with it.
+//! The command line's output, formats and exit codes. The tests use it to start, inspect, break and repair a local
+//! cluster.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use serde_json::Value;
 /// `status` answers within this time when the quorum is lost.
 const STATUS_MAX: Duration = Duration::from_secs(1);
 
-/// Runs a command until its verdict on the nodes is as expected. A timed run allows one look only.
+/// Runs a command until its verdict on the nodes is as expected. A timed run allows only one try.
 ///
-/// `holdfast status` gives a near node 850 ms, so on a busy machine it may miss a node that runs.
+/// `holdfast status` gives a nearby node 850 ms, so on a busy machine it may miss a running node.
 pub(crate) fn verdict(
     status: impl Fn() -> anyhow::Result<Ended>,
     is_expected: impl Fn(&Ended) -> bool,
@@ -56,7 +56,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     let mut followers = ["n1", "n2", "n3"].to_vec();
     followers.retain(|node| *node != leader);
 
-    // The leader and a follower are gone: nobody leads.
+    // The leader and a follower are down, so there is no leader.
     local.ok(&format!("local kill {}", followers[0]))?;
     // This write needs the other follower, and tells it that the first one is committed.
     local.ok("state set demo other 1")?;
@@ -89,10 +89,9 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     let json = status_json(&local, 4)?;
     ensure!(json["schema"] == "holdfast.status/v1" && json["verdict"] == "no-quorum", "{json}");
     ensure!(json["can_lose"] == 0 && json["error"]["code"] == "no-quorum", "{json}");
-    // What its help promises.
+    // Local reads work, as the help promises.
     ensure!(local.ok("state get demo key --local")? == "1\n");
-    // A write is not carried out; it is sent, so that nobody can say more than that it is unknown,
-    // or it waits for a leader, and nothing was sent.
+    // A write fails. Either it was sent and its outcome is unknown, or it waited for a leader and was never sent.
     let write = local.run("state set demo key 2 --timeout 1s")?;
     ensure!(matches!(write.code, Some(4 | 7)), "{write:?}");
 
@@ -116,8 +115,8 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The leader itself may be the one that is left: it tells how long the others have been silent,
-/// whether they are gone or only hang.
+/// The leader itself may be the survivor. It reports how long the others have been silent, whether they are down or
+/// hung.
 #[test]
 fn a_leader_without_followers_is_no_quorum() -> anyhow::Result<()> {
     let local = up()?;
@@ -266,7 +265,7 @@ fn expect_states(user: &User, states: [&str; 3]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Until `status` says so: a node that was killed is missed, or comes back, in a moment.
+/// Polls until `status` reports this, because a kill or a restart takes a moment to show.
 fn until_status(user: &User, exit: i32, begin: &str) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! The service `Objects` as it is called without a library: what is saved is what is loaded, on every node;
-//! an upload is seen whole or not at all; limits, at each and one beyond; bodies over restarts and snapshots.
+//! The `Objects` service without a client library. Saved objects load on every node, and uploads are atomic. Also tests
+//! behaviour at and beyond each limit, and that bodies survive restarts and snapshots.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ struct Caller {
     raw: Raw,
 }
 
-/// An object as it comes back.
+/// A loaded object.
 #[derive(Debug)]
 struct Loaded {
     record: v1::ObjectRecord,
@@ -75,7 +75,7 @@ impl Caller {
         Ok(self.raw.objects.remove_objects(request).await?.into_inner().removed)
     }
 
-    /// Sends all messages, and gives how many were answered, in order, and what ended it otherwise.
+    /// Sends all messages. Returns how many were answered in order, and the error that ended the stream, if any.
     async fn stage(&mut self, upload: u64, staged: Vec<Staged>) -> (u64, Option<Status>) {
         let sent = staged.into_iter().zip(1..).map(move |(staged, number)| v1::UploadRequest {
             upload_id: upload,
@@ -100,7 +100,7 @@ impl Caller {
         }
     }
 
-    /// Those that are there, by id, at one revision.
+    /// Loads the objects that exist, by id, at one revision.
     async fn load(&mut self, ids: Vec<u64>) -> Answer<(u64, BTreeMap<u64, Loaded>)> {
         let request = v1::LoadObjectsRequest { ids, ..Default::default() };
         let mut parts = self.raw.objects.load_objects(request).await?.into_inner();
@@ -168,7 +168,7 @@ fn objects(objects: Vec<v1::StagedObject>) -> Staged {
     Staged::Objects(v1::StagedObjects { objects })
 }
 
-/// The messages that stage one object of this body, a chunk a message.
+/// The messages that stage one object with this body, one chunk per message.
 fn chunked(id: u64, body: &[u8]) -> Vec<Staged> {
     let hash = |chunk: &[u8]| blake3::hash(chunk).as_bytes().to_vec();
     let chunks = body.chunks(CHUNK).map(hash).collect();
@@ -234,7 +234,7 @@ async fn an_upload_is_seen_whole_or_not_at_all() -> anyhow::Result<()> {
         .collect();
     let sent = messages.len() as u64;
     ensure!(callers[1].stage(upload, messages.clone()).await.0 == sent);
-    // Once more, on the other node, as after a broken stream.
+    // Stage it again on the other node, as after a broken stream.
     ensure!(callers[0].stage(upload, messages).await.0 == sent);
     ensure!(callers[0].load(ids.clone()).await?.1.is_empty(), "something is seen");
     refused(callers[1].commit(upload, u64::from(count) - 1).await, "INCOMPLETE_UPLOAD")?;
@@ -257,7 +257,7 @@ async fn an_upload_is_seen_whole_or_not_at_all() -> anyhow::Result<()> {
     ensure!(answered == 0 && reason(&ended) == "UNKNOWN_UPLOAD", "{ended:?}");
     refused(callers[0].commit(upload, u64::from(count)).await, "UNKNOWN_UPLOAD")?;
 
-    // All of it settles, and nothing is left of the upload.
+    // Everything settles, and nothing is left of the upload.
     cluster.same_state().await?;
     ensure!(callers[0].load(ids).await?.1.len() == count as usize);
     cluster.finish().await
@@ -314,7 +314,7 @@ async fn a_64_mib_object_makes_new_nodes_grow_by_less_than_half_of_it() -> anyho
     let first = callers[0].lease(count).await?;
     let pids: Vec<u32> = (0..3).filter_map(|index| cluster.pid(index)).collect();
     for nth in 0..count {
-        // The first one finds nodes that have just started.
+        // The first upload runs on freshly started nodes.
         let before =
             pids.iter().map(|pid| Memory::reset_peak(*pid)).collect::<Result<Vec<_>, _>>()?;
         let (id, body) = (first + u64::from(nth), noise(5 + u64::from(nth), LARGEST));
@@ -441,7 +441,7 @@ async fn a_large_store_is_listed_at_one_revision_while_it_changes() -> anyhow::R
         |r: &v1::ObjectRecord| r.class_name == "Job" && r.id.is_multiple_of(2) && r.id > ids[0];
     ensure!(passed.iter().all(is_asked));
     let expected = count / 4 - u64::from(ids[0].is_multiple_of(2));
-    // The one that is written all the time has left its class and metadata behind.
+    // The constantly rewritten object no longer has its class and metadata, so one fewer may match.
     ensure!((expected - 1..=expected).contains(&(passed.len() as u64)), "{} pass", passed.len());
     stop.send_replace(true);
     writing.await??;
@@ -491,7 +491,7 @@ async fn an_upload_goes_on_over_another_node_when_the_leader_dies() -> anyhow::R
         staged: Some(staged),
         ..Default::default()
     });
-    // A part of it goes over the leader, which dies with what is on its way.
+    // Part of the upload goes through the leader, which dies with pieces in flight.
     let (mut send, sent) = mpsc::channel(1);
     let mut answers = callers[0].raw.objects.upload(sent).await?.into_inner();
     for message in numbered.by_ref().take(6) {
@@ -500,7 +500,7 @@ async fn an_upload_goes_on_over_another_node_when_the_leader_dies() -> anyhow::R
     ensure!(answers.next().await.is_some_and(|answer| answer.is_ok()), "the first is answered");
     cluster.kill(leader);
     while answers.next().await.is_some_and(|answer| answer.is_ok()) {}
-    // All of it again: what was staged stays staged.
+    // Send everything again. Pieces that were already staged stay staged.
     let (answered, ended) = callers[1].stage(upload, messages).await;
     ensure!(ended.is_none(), "after {answered}: {ended:?}");
     callers[1].commit(upload, 1).await?;

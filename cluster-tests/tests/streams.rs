@@ -1,7 +1,7 @@
-//! The streams of one connection do not hold each other up. // G9
+//! The streams of one connection do not block each other. // G9
 //!
-//! Regression: the unread requests of calls that waited at a node used up the connection's window, and so did the
-//! answers of four streams that a Rust client did not read.
+//! Regression: the unread requests of calls waiting at a node used up the connection's window. So did the answers of
+//! four streams that a Rust client did not read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -101,7 +101,7 @@ async fn four_hundred_large_calls_are_answered_beside_all_watches() -> anyhow::R
         let request = v1::SetStateRequest { context, object_id, name, value, ..Default::default() };
         ends.push(begin(&channel, &mut calls, "/holdfast.v1.State/SetState", request).await?);
     }
-    // A client may send the requests in any order. The worst one begins with the calls that wait.
+    // A client may send the requests in any order. The worst order starts with the calls that have to wait.
     ends.into_iter().rev().for_each(drop);
     for answer in timeout(HANG, calls.join_all()).await.context("the calls hang")? {
         answer?;
@@ -151,7 +151,7 @@ async fn calls_above_256_wait_and_their_requests_have_a_limit() -> anyhow::Resul
     let (rest, ended) =
         timeout(HANG, async { tokio::join!(waiting.join_all(), in_progress.join_all()) }).await?;
     ended.into_iter().collect::<Result<(), _>>()?;
-    // Another thread may meet the limit before the first refused call has given its room back.
+    // Another thread may hit the limit before the first refused call has released its share.
     let refused = rest.iter().filter(|answer| is_overloaded(answer)).count();
     ensure!(refused < 8, "{refused} more calls were refused");
     cluster.finish().await
@@ -167,14 +167,14 @@ async fn unread_watches_hold_up_no_answer_of_a_rust_client() -> anyhow::Result<(
     let _unread =
         try_join_all((0..scale(256, 16)).map(|_| client.watch(WatchOptions::default()))).await?;
     let mut read = client.watch(WatchOptions::default()).await?;
-    // Twice the window of each watch.
+    // Write twice the window of each watch.
     for digit in b"123" {
         let value = vec![*digit; 1 << 20];
         state.set(object, "large", value.clone()).await?;
         timeout(HANG, read.next()).await.context("the watch that is read gets nothing")??;
         ensure!(state.get(object, "large").await?.is_some_and(|got| got.bytes == value));
     }
-    // Renewals take the same way as this call.
+    // Renewals use the same path as this call.
     held.release().await?;
     cluster.finish().await
 }

@@ -1,5 +1,5 @@
-//! Many writers share the syncs of the log: with 256 of them the leader's log database syncs at
-//! most once for every 20 acknowledged writes. Counted by the leader, not inferred. // G1
+//! Many writers share log syncs. With 256 writers, the leader's log database syncs at most once per 20 acknowledged
+//! writes. The leader counts the syncs, so they are not inferred. // G1
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use holdfast_cluster_tests::{Cluster, is_timed, report, scale};
 const WRITERS: usize = 256;
 const CLIENTS: usize = 8;
 const VALUE_BYTES: usize = 200;
-/// Acknowledged writes for each sync, at least.
+/// Minimum number of acknowledged writes per sync.
 const WRITES_PER_SYNC_MIN: u64 = 20;
 /// The same without optimisation, where fewer writes arrive during a sync. It still shows that syncs are shared.
 const WRITES_PER_SYNC_UNTIMED_MIN: u64 = 2;
@@ -39,7 +39,7 @@ async fn concurrent_writes_share_syncs() -> anyhow::Result<()> {
             Ok::<(), holdfast_client::Error>(())
         });
     }
-    // Sessions are open and connections made once each has written.
+    // Once each writer has written, its session and connection are open.
     let more_writes = async |each: usize| {
         let goal = acks.load(Ordering::SeqCst) + u64::try_from(each * WRITERS)?;
         let is_there = async || (acks.load(Ordering::SeqCst) > goal).then_some(());
@@ -54,7 +54,7 @@ async fn concurrent_writes_share_syncs() -> anyhow::Result<()> {
     if is_timed() {
         tokio::time::sleep(Duration::from_secs(scale(20, 3))).await;
     }
-    // The later count of syncs and the earlier one of writes: the bound holds against us.
+    // Count the writes before the syncs, so that any error makes the bound harder to meet.
     let (acks_after, took) = (acks.load(Ordering::SeqCst), begin.elapsed());
     let after = cluster.status(leader).await?;
     stop.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! `holdfast ui` gives the page of a secured cluster to one browser, and to nobody else on the machine. // H2 H3 A4
+//! `holdfast ui` serves a secured cluster's page to one browser, and to no other user of the machine. // H2 H3 A4
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -17,7 +17,7 @@ struct Ui {
     address: String,
 }
 
-/// What a browser keeps of a link.
+/// What a browser keeps after opening a link.
 struct Tab {
     path: String,
     cookie: String,

@@ -1,4 +1,4 @@
-//! Watching: every change once and in order, whatever happens to nodes and readers.
+//! Watches deliver every change once and in order, whatever happens to nodes and readers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
 
-/// A change of a value, as a writer was told of it or a watcher saw it.
+/// A change of a value, as reported to a writer or seen by a watcher.
 type Put = (u64, String, Vec<u8>);
 
 // W1 W2
@@ -96,7 +96,7 @@ async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Res
     cluster.finish().await
 }
 
-/// The value after which nothing more is watched.
+/// The value that tells watchers to stop.
 const END: &str = "end";
 
 fn of_object(object: i64) -> WatchOptions {
@@ -123,7 +123,7 @@ async fn see_until_end(mut watch: Watch) -> anyhow::Result<Vec<Put>> {
     }
 }
 
-/// Readers that take nothing, on one node, while much more is written than fits on the way to them.
+/// Readers on one node stop reading, while far more is written than their buffers hold.
 // W2 G9
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Result<()> {
@@ -136,7 +136,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
     let object = client.state().get_object_id("watched", "Test").await?;
     let mut streams = Vec::new();
     for _ in 0..readers {
-        // A connection each, or they would share one window.
+        // Use one connection each, or they would share one window.
         streams.push(open(&connect(&cluster.endpoint(0)).await?, from(object, 0)).await?);
     }
     let pid = cluster.pid(0).context("it runs")?;
@@ -146,11 +146,11 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
         let value = vec![u8::try_from(nth % 251)?; value_bytes];
         last = client.state().set(object, "key", value).await?.mod_revision;
     }
-    // A watch that is read comes through meanwhile.
+    // A watch that is being read still works meanwhile.
     let mut lively =
         client.watch(WatchOptions { from_revision: Some(last), ..of_object(object) }).await?;
     ensure!(lively.next().await?.revision == last, "another change");
-    // They are cut off ten seconds after they stopped; the library need not wait for that.
+    // The readers are cut off ten seconds after they stopped. The library's watch does not have to wait for that.
     let cut = "watches are cut off";
     wait_for(cut, bound(Duration::from_secs(15)), || async {
         (cluster.status(0).await.ok()?.watches == 1).then_some(())
@@ -184,7 +184,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
     cluster.finish().await
 }
 
-/// A node that is cut off from the others knows nothing new, and must not look as if nothing happened.
+/// A partitioned node receives no changes, so it must end its watches rather than appear idle.
 // W1
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_a_leader_ends_its_watches() -> anyhow::Result<()> {
@@ -223,7 +223,7 @@ async fn history_is_bounded_and_says_where_it_begins() -> anyhow::Result<()> {
     for nth in 0..70_u8 {
         last = client.state().set(object, "key", vec![nth; 1 << 20]).await?.mod_revision;
     }
-    // The stream is opened first, and then ends.
+    // The stream may open first, and then fail.
     let compacted = match client.watch(whole).await {
         Ok(mut watch) => watch.next().await.err(),
         Err(error) => Some(error),
@@ -265,7 +265,7 @@ async fn connection_has_1024_watches_and_no_more() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A lease that ends frees everything in one step, and that is one response.
+/// An ending lease frees everything in one step, which arrives as one response.
 // W1 M4 C4
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_one_revision_come_together() -> anyhow::Result<()> {
@@ -323,7 +323,7 @@ async fn filters_and_progress() -> anyhow::Result<()> {
         bail!("{events:?}")
     };
     ensure!(events.len() == 1 && source.changesource_id == created, "{events:?}");
-    // What does not pass is no event, and still it is known how far the stream has come.
+    // A filtered-out change produces no event, but the stream still reports its progress.
     let last = state.set(other, "c", "1").await?.mod_revision;
     loop {
         let response = tokio::time::timeout(HANG, by_name.message()).await??;
@@ -366,7 +366,7 @@ fn from(object_id: i64, from_revision: u64) -> v1::WatchRequest {
     v1::WatchRequest { from_revision, filters, ..v1::WatchRequest::default() }
 }
 
-/// Opens a stream and takes its first response.
+/// Opens a stream and reads its first response.
 pub(crate) async fn open(
     channel: &Channel,
     request: v1::WatchRequest,
@@ -391,7 +391,7 @@ pub(crate) async fn next_changes(
     }
 }
 
-/// The revisions that are still on their way, and the last word.
+/// Reads the remaining revisions of a stream, and its final status.
 async fn drain(stream: &mut Streaming<v1::WatchResponse>) -> anyhow::Result<(Vec<u64>, Status)> {
     let mut revisions = Vec::new();
     loop {

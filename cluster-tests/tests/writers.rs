@@ -1,7 +1,7 @@
-//! Writers that must not notice what is done to their cluster.
+//! Writers that must be unaffected by whatever is done to their cluster.
 //!
-//! Each write has its own key, so a later write cannot hide the loss of an earlier one. A write that is applied
-//! again after its acknowledgement has another revision.
+//! Each write has its own key, so a later write cannot hide the loss of an earlier one. A write that is applied again
+//! after its acknowledgement shows up with a different revision.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use holdfast_cluster_tests::{HANG, is_full, millis, wait_for};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The pause behind each write at small scale, which leaves the CPU to other tests.
+/// The pause after each write at small scale, which leaves the CPU to other tests.
 const PAUSE: Duration = millis(50);
 
 /// A write that was acknowledged. Its value is its key.
@@ -24,7 +24,7 @@ struct Acknowledged {
     took: Duration,
 }
 
-/// Writers that go on until they are told to end.
+/// Writers that run until they are told to stop.
 pub(crate) struct Writers {
     count: Arc<AtomicU64>,
     is_over: watch::Sender<bool>,
@@ -60,7 +60,7 @@ impl Writers {
         Ok(Writers { count, is_over, tasks, object, state })
     }
 
-    /// Waits until so many more writes are acknowledged.
+    /// Waits until `writes` more writes are acknowledged.
     pub(crate) async fn go_on(&self, writes: u64) -> anyhow::Result<()> {
         let goal = self.count.load(Ordering::Relaxed) + writes;
         let is_there = async || (self.count.load(Ordering::Relaxed) >= goal).then_some(());

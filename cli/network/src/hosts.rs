@@ -1,18 +1,18 @@
-//! A loopback address for each node: on Linux all of 127.0.0.0/8 is this machine.
+//! Gives each node its own loopback address. On Linux, all of 127.0.0.0/8 is loopback.
 
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The first two parts of the addresses; away from 127.0.0.1, which everybody dials from.
+/// The first two octets of the addresses. They avoid 127.0.0.1, the default source address.
 const PREFIX: [u8; 2] = [127, 77];
 
-/// The address of that node; none for an id beyond 65,535, which no practice cluster reaches.
+/// Returns a node's address, or `None` for an id above 65,535, which no practice cluster reaches.
 #[must_use]
 pub fn host_of(node: u64) -> Option<IpAddr> {
     let [high, low] = u16::try_from(node).ok()?.to_be_bytes();
     Some(IpAddr::V4(Ipv4Addr::new(PREFIX[0], PREFIX[1], high, low)))
 }
 
-/// The node with that address; none if it is no node's.
+/// Returns the node with this address, if any.
 #[must_use]
 pub fn node_at(host: IpAddr) -> Option<u64> {
     let IpAddr::V4(host) = host else { return None };

@@ -1,27 +1,24 @@
-//! The network between the nodes of a practice cluster on one machine, which cuts and slows on
-//! command and needs no root.
+//! A proxy network between the nodes of a local practice cluster. It cuts and delays links on command, without root.
 //!
 //! # The model
-//! Each node has a loopback address of its own ([`host_of`]): there it listens for its peers, and
-//! from there it dials them. A [`Network`] listens where the nodes *say* that they listen and
-//! carries each connection on. So it knows both ends of whatever passes, and [`Rules`] say what
-//! becomes of the bytes from one node to another.
+//! Each node has its own loopback address ([`host_of`]), on which it listens for peers and from which it dials them. A
+//! [`Network`] listens on the nodes' *advertised* addresses and relays each connection. It thus knows both ends of all
+//! traffic, and [`Rules`] decide what happens to the bytes from one node to another.
 //!
-//! A cut drops nothing that TCP would bring later and resets nothing: bytes, ends of connections
-//! and new connections wait, and go on when it heals, unless an end has given up meanwhile. After
-//! [`PATIENCE`] the connection is closed, as a kernel does that has sent in vain for long.
+//! A cut does not drop data or reset connections. Bytes, closes and new connections are held, and continue when the cut
+//! heals, unless one end has given up. After [`PATIENCE`] the connection is closed, like a TCP retransmission timeout.
 //!
 //! # Parts
-//! [`rules`] who hears whom · [`relay`] what carries bytes · [`Network`] listeners and connections.
+//! [`rules`] defines cuts and delays, [`relay`] forwards bytes, and [`Network`] manages listeners and connections.
 //!
 //! # Invariants
-//! - Bytes of one direction keep their order, and none is lost while both ends stay.
-//! - A rule holds for every byte that is written after the call that made it has returned.
-//! - What is held is bounded ([`relay::HELD_BYTES_MAX`] a direction of a connection).
+//! - Bytes in each direction stay in order, and are not lost while both ends stay open.
+//! - A rule applies to every byte written after the call that set it has returned.
+//! - Buffering is limited to [`relay::HELD_BYTES_MAX`] per direction of a connection.
 //!
 //! # What it leaves out
-//! Clients are not cut off: they dial nodes directly. Nothing is reordered, duplicated or corrupted:
-//! TCP would hide it.
+//! Clients are never cut off, because they dial nodes directly. Nothing is reordered, duplicated or corrupted, because
+//! TCP would hide that.
 #![forbid(unsafe_code)]
 
 mod hosts;

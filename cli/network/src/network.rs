@@ -1,7 +1,6 @@
-//! The listeners in front of the nodes, and the connections through them.
+//! The listeners in front of the nodes, and the connections that they relay.
 //!
-//! All of it runs on one thread of its own, so that whoever gives orders, busy or not, delays
-//! nothing that is carried.
+//! Everything runs on a dedicated thread, so that a busy caller cannot delay traffic.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -19,25 +18,25 @@ use crate::hosts::node_at;
 use crate::relay::{Flow, Lane, carry};
 use crate::rules::Rules;
 
-/// How long something may be held before its connection is closed. Longer than nodes wait for a
-/// sign of life (3 s where they dialled, 20 s where they were dialled), so that both ends have given
-/// up by then, and short enough that a long cut does not pile up connections.
+/// How long traffic may be held before its connection is closed. It exceeds the nodes' keepalive timeouts (3 s
+/// outbound, 20 s inbound), so both ends have given up by then. It is short enough that connections do not pile up
+/// during a long cut.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// Connections through one network; more wait to be taken. Each needs two descriptors, of which a
-/// process mostly has 1,024; nine nodes with five ways to each other need 360.
+/// Maximum connections through one network. Further ones wait to be accepted. Each needs two file descriptors, and a
+/// process usually has 1,024. Nine nodes with five connections to each peer need 360 connections.
 const CONNECTIONS_MAX: usize = 480;
-/// Pause after a connection that could not be taken, for lack of descriptors.
+/// Pause after an accept fails for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
-/// The way to one node.
+/// The route to one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
     /// The node.
     pub node: u64,
-    /// Where others are told to dial it.
+    /// The address that other nodes are told to dial.
     pub listen: SocketAddr,
-    /// Where it really listens, or will.
+    /// The address where the node actually listens, or will listen.
     pub target: SocketAddr,
 }
 
@@ -46,7 +45,7 @@ pub struct Route {
 pub struct Network {
     rules: watch::Sender<Rules>,
     orders: mpsc::UnboundedSender<Order>,
-    // A std lock, held for moments.
+    // A std lock, held only briefly.
     routes: Mutex<BTreeMap<u64, Route>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -55,13 +54,13 @@ pub struct Network {
 enum Order {
     Open(Route, StdListener),
     Close(u64),
-    /// Answers once all that is being written has been.
+    /// Replies once all writes in progress have finished.
     Settle(std::sync::mpsc::Sender<()>),
     End,
 }
 
 impl Network {
-    /// One without nodes, in which everything passes.
+    /// Starts a network with no nodes and no rules.
     ///
     /// # Errors
     /// If its thread cannot be started.
@@ -76,10 +75,10 @@ impl Network {
         Ok(Network { rules, orders, routes: Mutex::default(), thread: Some(thread) })
     }
 
-    /// Takes connections for a node from now on.
+    /// Starts accepting connections for a node.
     ///
     /// # Errors
-    /// If it cannot listen there, or does so for that node already.
+    /// If it cannot listen on the address, or already has a route for the node.
     pub fn open(&self, route: Route) -> io::Result<()> {
         let mut routes = self.lock();
         if routes.contains_key(&route.node) {
@@ -92,30 +91,30 @@ impl Network {
         Ok(())
     }
 
-    /// The ways to all nodes.
+    /// The routes to all nodes.
     #[must_use]
     pub fn routes(&self) -> Vec<Route> {
         self.lock().values().copied().collect()
     }
 
-    /// Takes no more connections for a node, closes those to it, and forgets its rules.
+    /// Stops accepting connections for a node, closes existing ones to it, and removes its rules.
     ///
     /// # Errors
-    /// If the network has ended.
+    /// If the network has stopped.
     pub fn close(&self, node: u64) -> io::Result<()> {
         self.lock().remove(&node);
         self.rules.send_modify(|rules| rules.forget(node));
         self.order(Order::Close(node))
     }
 
-    /// Changes the rules; they are in force when this returns. Blocks for as long as the network
-    /// needs for what it is writing just now, which never waits for anything.
+    /// Changes the rules, which are in force when this returns. Blocks only until the network finishes its current
+    /// writes, which are non-blocking.
     pub fn change<R>(&self, change: impl FnOnce(&mut Rules) -> R) -> R {
         let mut result = None;
         self.rules.send_modify(|rules| result = Some(change(rules)));
         let (settled, wait) = std::sync::mpsc::channel();
         if self.order(Order::Settle(settled)).is_ok() {
-            // An error says that the network has ended, and carries nothing any more.
+            // An error means that the network has stopped and relays nothing.
             let _ = wait.recv();
         }
         result.expect("it has been called")
@@ -138,10 +137,10 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // An error says that it has ended already.
+        // An error means that the network has already stopped.
         let _ = self.orders.send(Order::End);
         if let Some(thread) = self.thread.take() {
-            // A panic there has been printed by itself.
+            // A panic in the thread has already been printed.
             let _ = thread.join();
         }
     }
@@ -168,12 +167,12 @@ async fn run(mut orders: mpsc::UnboundedReceiver<Order>, rules: watch::Receiver<
             Order::Settle(settled) => drop(settled),
             Order::End => return,
         }
-        // Those that were closed.
+        // Reap the listeners that were closed.
         while doors.try_join_next().is_some() {}
     }
 }
 
-/// Where one node is reached.
+/// The listener for one node.
 struct Door {
     route: Route,
     rules: watch::Receiver<Rules>,
@@ -203,7 +202,7 @@ impl Door {
         }
     }
 
-    /// Both directions of a connection from there. Whoever is no node is under no rules.
+    /// Returns both directions of a connection from `source`. No rules apply to a source that is not a node.
     fn lanes(&self, source: Option<u64>) -> (Lane<Rules>, Lane<Rules>) {
         let node = self.route.node;
         let lane = |flow: Box<dyn Fn(&Rules) -> Flow + Send + Sync>| Lane {
@@ -223,8 +222,8 @@ impl Door {
     }
 }
 
-/// Carries one connection. It is made once packets could go there and back; one that could not, or
-/// that the node does not take, ends.
+/// Relays one connection. It is established once both directions are open. It is closed if that never happens, or if
+/// the node does not accept it.
 async fn connect(near: TcpStream, target: SocketAddr, mut up: Lane<Rules>, mut down: Lane<Rules>) {
     if up.wait_to_open().await.is_err() || down.wait_to_open().await.is_err() {
         return;

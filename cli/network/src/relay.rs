@@ -1,8 +1,8 @@
-//! Carrying the bytes of one connection, each direction as its own rules say.
+//! Relays the bytes of one connection, with separate rules for each direction.
 //!
-//! Bytes that are held stay in order and are delivered when they are let go, also if their sender
-//! has closed its connection meanwhile: that is how a message arrives long after its sender gave it
-//! up. The end of a direction travels like a byte: a stalled one does not end.
+//! Held bytes stay in order and are delivered on release, even if the sender has closed its connection. So a message
+//! can arrive long after its sender gave up on it. End of stream is treated like a byte, so a stalled direction does
+//! not close.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
-/// What is read at once, in bytes.
+/// Size of one read, in bytes.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// What one direction of one connection holds; then its sender has to wait, as it does before a full
-/// socket. 50 ms at 80 MB/s.
+/// Maximum bytes held in one direction of a connection: 50 ms at 80 MB/s. Beyond this the sender blocks, as on a full
+/// socket.
 pub const HELD_BYTES_MAX: usize = 4 << 20;
 
 /// What happens to the bytes of one direction.
@@ -26,23 +26,23 @@ pub const HELD_BYTES_MAX: usize = 4 << 20;
 pub enum Flow {
     /// They are passed on at once.
     Pass,
-    /// They are taken in and held, until that changes.
+    /// They are read and held until the rules change.
     Stall,
-    /// They are passed on so long after they came.
+    /// They are passed on after this delay.
     Delay(Duration),
 }
 
-/// One direction of a connection, and what decides about it.
+/// One direction of a connection, and its rules.
 pub struct Lane<T> {
-    /// What may change while the connection lives. When its sender is dropped, the connection ends.
+    /// The rules, which may change during the connection. Dropping their sender ends the connection.
     pub rules: watch::Receiver<T>,
-    /// What the rules make of this direction.
+    /// Derives this direction's flow from the rules.
     pub flow: Box<dyn Fn(&T) -> Flow + Send + Sync>,
-    /// Whether the rules say that what comes in from now on is thrown away.
+    /// Whether the rules say to discard incoming bytes.
     pub deaf: fn(&T) -> bool,
     /// Counts the bytes that are held; several lanes may share it.
     pub held: Arc<AtomicUsize>,
-    /// For how long something may be stalled before the connection is closed; none: for ever.
+    /// How long traffic may be stalled before the connection is closed. `None` means no limit.
     pub patience: Option<Duration>,
 }
 
@@ -52,19 +52,19 @@ impl<T> std::fmt::Debug for Lane<T> {
     }
 }
 
-/// The patience of a lane is over, or its rules are gone.
+/// A lane has been stalled for too long, or its rules were dropped.
 #[derive(Debug)]
 pub struct Over;
 
-/// Carries a connection until both directions have ended and nothing is held, or one of them is
-/// over. `up` carries from `near` to `far`.
+/// Relays a connection until both directions have ended and nothing is held, or until one direction is aborted. `up`
+/// goes from `near` to `far`.
 pub async fn carry<T>(near: TcpStream, far: TcpStream, up: Lane<T>, down: Lane<T>) {
-    // Without it small frames would wait for each other; it fails only on closed sockets.
+    // Otherwise small frames would wait for each other. This fails only on closed sockets.
     let _ = near.set_nodelay(true);
     let _ = far.set_nodelay(true);
     let (near_reads, near_writes) = near.into_split();
     let (far_reads, far_writes) = far.into_split();
-    // Whichever is over ends both: the sockets are closed when this returns.
+    // If either direction is aborted, both end: the sockets close when this returns.
     let _ =
         tokio::try_join!(relay(near_reads, far_writes, up), relay(far_reads, near_writes, down));
 }
@@ -76,7 +76,7 @@ async fn relay<T>(from: OwnedReadHalf, to: OwnedWriteHalf, lane: Lane<T>) -> Res
     passed
 }
 
-/// Bytes on their way; none mark the end.
+/// Bytes in transit. An empty chunk marks the end of the stream.
 struct Chunk {
     arrived: Instant,
     bytes: Vec<u8>,
@@ -96,7 +96,7 @@ struct Intake<T> {
     held: Arc<AtomicUsize>,
 }
 
-/// Reads until the end, or until nobody passes on any more.
+/// Reads until the end of the stream, or until the writing half has stopped.
 async fn take_in<T>(
     mut from: OwnedReadHalf,
     chunks: mpsc::UnboundedSender<Chunk>,
@@ -110,7 +110,7 @@ async fn take_in<T>(
             () = chunks.closed() => return,
         };
         let arrived = Instant::now();
-        // An error ends the stream as its end does.
+        // Treat an error as the end of the stream.
         let length = read.unwrap_or(0);
         if length > 0 && (intake.deaf)(&intake.rules.borrow()) {
             continue;
@@ -130,7 +130,7 @@ async fn take_in<T>(
     }
 }
 
-/// Writes what was taken in, when it may, until the end or until nobody reads any more.
+/// Writes buffered bytes when the rules allow, until the stream ends or the receiver closes.
 async fn pass_on<T>(
     mut to: OwnedWriteHalf,
     mut queue: mpsc::UnboundedReceiver<Chunk>,
@@ -141,7 +141,7 @@ async fn pass_on<T>(
             break;
         }
     }
-    // Whoever reads here learns that there is no more; an error says that nobody does.
+    // Signal the end of the stream. An error means that the receiver is gone.
     let _ = to.shutdown().await;
     Ok(())
 }
@@ -162,7 +162,7 @@ async fn write<T>(
                 Ok(length) => rest = &rest[length..],
                 Err(error) => return Ok(Err(error)),
             },
-            // The reader is slow, and meanwhile the rules may stop this.
+            // While a slow reader blocks the write, the rules may change and stall it.
             changed = lane.rules.changed() => changed.map_err(|_| Over)?,
         }
         if rest.is_empty() {
@@ -172,7 +172,7 @@ async fn write<T>(
 }
 
 impl<T> Lane<T> {
-    /// Waits until what arrived then may be passed on.
+    /// Waits until bytes that arrived at `arrived` may be passed on.
     async fn wait_to_pass(&mut self, arrived: Instant) -> Result<(), Over> {
         loop {
             let flow = (self.flow)(&self.rules.borrow_and_update());
@@ -194,7 +194,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Waits until a connection that was asked for now could be made.
+    /// Waits until a connection requested now could be established.
     pub(crate) async fn wait_to_open(&mut self) -> Result<(), Over> {
         self.wait_to_pass(Instant::now()).await
     }

@@ -1,8 +1,8 @@
-//! Who hears whom, and how late.
+//! Rules for cutting and delaying traffic between nodes.
 //!
-//! Rules are about *links*: a link leads from one node to another, so that two nodes have two. A cut
-//! link carries nothing. A slow node delays all that it sends and all that it is sent; between two
-//! slow nodes both delays add up. What is not mentioned passes at once.
+//! Rules apply to *links*. A link is directed, so each pair of nodes has two. A cut link carries nothing. A slow node
+//! delays everything that it sends and receives, and the delays of two slow nodes add up. All other traffic passes at
+//! once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,21 +11,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::relay::Flow;
 
-/// Longest delay of a node. More is not slow but away: cut it off instead.
+/// Maximum delay of a node. A slower node is effectively unreachable, so cut it off instead.
 pub const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// What is in force; by default everything passes.
+/// The current cuts and delays. By default all traffic passes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rules {
-    /// Links that carry nothing: from, to.
+    /// Cut links, as (from, to).
     cuts: BTreeSet<(u64, u64)>,
-    /// Nodes that are slow, and by how much: milliseconds, never 0.
+    /// The delay of each slow node in milliseconds, never 0.
     slow_ms: BTreeMap<u64, u64>,
 }
 
 impl Rules {
-    /// Cuts every link from one of `from` to one of `to`; the links back stay as they are.
+    /// Cuts every link from a node in `from` to a node in `to`. The reverse links are unchanged.
     pub fn cut(&mut self, from: &BTreeSet<u64>, to: &BTreeSet<u64>) {
         let links = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
         self.cuts.extend(links.filter(|(from, to)| from != to));
@@ -40,10 +40,10 @@ impl Rules {
         }
     }
 
-    /// Delays all that this node sends and is sent; zero ends that.
+    /// Delays everything that this node sends and receives. Zero removes the delay.
     ///
     /// # Errors
-    /// With the longest delay that is allowed, if this one is longer.
+    /// Returns the maximum delay if `by` exceeds it.
     pub fn slow(&mut self, node: u64, by: Duration) -> Result<(), Duration> {
         if by > DELAY_MAX {
             return Err(DELAY_MAX);
@@ -55,7 +55,7 @@ impl Rules {
         Ok(())
     }
 
-    /// What becomes of bytes from one node to another.
+    /// What happens to bytes from one node to another.
     #[must_use]
     pub fn flow(&self, from: u64, to: u64) -> Flow {
         if self.cuts.contains(&(from, to)) {
@@ -73,24 +73,24 @@ impl Rules {
         self.cuts.is_empty() && self.slow_ms.is_empty()
     }
 
-    /// The links that carry nothing: from, to.
+    /// The cut links, as (from, to).
     #[must_use]
     pub fn cuts(&self) -> &BTreeSet<(u64, u64)> {
         &self.cuts
     }
 
-    /// By how much a node is slow.
+    /// A node's delay.
     #[must_use]
     pub fn delay_of(&self, node: u64) -> Duration {
         Duration::from_millis(self.slow_ms.get(&node).copied().unwrap_or(0))
     }
 
-    /// The nodes that are slow, and by how much.
+    /// The slow nodes and their delays.
     pub fn slow_nodes(&self) -> impl Iterator<Item = (u64, Duration)> + '_ {
         self.slow_ms.iter().map(|(node, ms)| (*node, Duration::from_millis(*ms)))
     }
 
-    /// Forgets what was said of a node that is no more.
+    /// Removes the rules for a node that no longer exists.
     pub fn forget(&mut self, node: u64) {
         self.cuts.retain(|(from, to)| *from != node && *to != node);
         self.slow_ms.remove(&node);
@@ -99,7 +99,7 @@ impl Rules {
 
 #[cfg(test)]
 mod tests {
-    //! What rules make of each link.
+    //! Tests of how rules apply to each link.
     use super::*;
 
     fn set(nodes: &[u64]) -> BTreeSet<u64> {

@@ -18,11 +18,11 @@ use crate::playground::{bench, demo};
 use crate::serve;
 use crate::system::program;
 
-/// Carries out a command.
+/// Runs a command.
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     let done = |()| Exit::Done;
     match command {
-        // A node brings a runtime of its own.
+        // A node creates its own runtime.
         Command::Serve(args) => serve::run(args, output),
         Command::Join(args) => join::run(args),
         Command::Form(args) => form::run(args, output),
@@ -31,7 +31,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::Help { topic } => help::help(topic, output),
         Command::Version => Ok(help::version(output)),
         Command::Guarded(args) => lock::guard::become_command(args),
-        // Many clients in one process: all processors are theirs.
+        // The benchmark runs many clients in one process, so it uses all cores.
         Command::Bench(args) => wait_on(Builder::new_multi_thread(), bench::run(args, output)),
         Command::Up(args) => wait(up::run(args, output)),
         Command::Down(args) => wait(down::run(args, output)).map(done),
@@ -68,7 +68,7 @@ fn wait<T>(command: impl Future<Output = Outcome<T>>) -> Outcome<T> {
 }
 
 fn wait_on<T>(mut runtime: Builder, command: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    // Behind a pointer, so that the runtime is not compiled again for each command.
+    // Box the future, so that the runtime is not compiled again for each command.
     let command: Pin<Box<dyn Future<Output = Outcome<T>>>> = Box::pin(command);
     program::runtime(&mut runtime)?.block_on(command)
 }

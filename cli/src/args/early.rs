@@ -1,8 +1,8 @@
-//! Options that stand before the command: `holdfast --endpoints a:1 state list`.
+//! Options given before the command: `holdfast --endpoints a:1 state list`.
 //!
-//! The commands that talk to a cluster define `--endpoints`, `--name`, `--timeout` and `--namespace`. Other
-//! programs take such options in front, so they are taken there too: they are moved behind the command before
-//! clap parses the line. A command that has no such option refuses it there, as always.
+//! The commands that talk to a cluster define `--endpoints`, `--name`, `--timeout` and `--namespace`. Other programs
+//! accept such options before the command, so Holdfast does too. They are moved after the command before clap parses
+//! the arguments. A command without such an option rejects it as usual.
 
 use std::ffi::{OsStr, OsString};
 
@@ -18,7 +18,7 @@ pub(crate) fn command() -> Command {
     let early: Vec<Arg> = state
         .get_arguments()
         .filter(|arg| arg.is_global_set())
-        // Variables and defaults are looked up where the option ends up.
+        // Environment variables and defaults are applied by the command that receives the option.
         .map(|arg| arg.clone().global(false).env(None::<&str>).default_value(None::<&str>))
         .map(|arg| arg.help_heading("Options of commands that talk to a cluster"))
         .collect();
@@ -45,7 +45,7 @@ fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     command.try_get_matches_from(words)
 }
 
-/// The same words, with early options behind the command.
+/// Returns the arguments with early options moved after the command.
 pub(crate) fn in_order(words: Vec<OsString>) -> Vec<OsString> {
     let (root, with_early) = (Args::command(), command());
     let mut words = words.into_iter();
@@ -53,7 +53,7 @@ pub(crate) fn in_order(words: Vec<OsString>) -> Vec<OsString> {
     let mut moved = Vec::new();
     while let Some(word) = words.next() {
         let Some(arg) = option(&with_early, &word) else {
-            // The command, or an option that nobody knows.
+            // The command, or an unknown option.
             ordered.push(word);
             break;
         };
@@ -68,7 +68,7 @@ pub(crate) fn in_order(words: Vec<OsString>) -> Vec<OsString> {
     ordered.into_iter().chain(moved).chain(words).collect()
 }
 
-/// The option that a word is, if it is one of this command's own.
+/// Returns the option of this command that `word` names, if any.
 fn option<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Arg> {
     let word = word.to_str()?;
     let is_it = |arg: &&Arg| match word.strip_prefix("--") {
@@ -86,7 +86,7 @@ fn has_value(word: &OsStr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! What is written before a command means the same as behind it.
+    //! Tests that an option means the same before and after the command.
     use super::*;
 
     fn words(line: &str) -> Vec<OsString> {
@@ -105,7 +105,7 @@ mod tests {
             ),
             ("holdfast -ojson --endpoints a:1 status", "holdfast -ojson status --endpoints a:1"),
             ("holdfast --output json ps", "holdfast --output json ps"),
-            // Not ours to judge: clap says what is wrong.
+            // Unknown options are left for clap to report.
             ("holdfast --bogus ps", "holdfast --bogus ps"),
             ("holdfast --endpoints", "holdfast --endpoints"),
             ("holdfast", "holdfast"),

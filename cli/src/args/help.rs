@@ -1,4 +1,4 @@
-//! `holdfast help`, `completions` and `version`: what needs no cluster at all.
+//! `holdfast help`, `completions` and `version`: the commands that need no cluster.
 
 use clap::Command;
 use clap_complete::Shell;
@@ -8,7 +8,7 @@ use super::early;
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output, print_styled, runbook};
 use crate::words::nearest;
 
-/// Explains a command or a code, or with nothing named the whole.
+/// Explains a command or an error code. Without a topic, prints the general help.
 pub(crate) fn help(topic: &[String], output: Output) -> Outcome<Exit> {
     let text = match topic {
         [] => early::command().render_long_help().ansi().to_string(),
@@ -54,7 +54,7 @@ fn unknown_topic(words: &[String]) -> Failure {
     }
 }
 
-/// A command without what is hidden in it: clap leaves that out of help, but not out of completions.
+/// Returns a command without its hidden parts, which clap omits from help but not from completions.
 fn visible(command: &Command) -> Command {
     Command::new(command.get_name().to_owned())
         .about(command.get_about().cloned().unwrap_or_default())
@@ -101,13 +101,13 @@ pub(crate) fn version(output: Output) -> Exit {
 
 #[cfg(test)]
 mod tests {
-    //! Help on commands and codes, and on neither.
+    //! Tests of help for commands, codes and unknown topics.
     use super::*;
 
     #[test]
     fn completions_offer_what_people_use() {
         for shell in [Shell::Bash, Shell::Elvish, Shell::Fish, Shell::PowerShell, Shell::Zsh] {
-            // The scripts join the names of commands by this.
+            // The scripts join command names with this separator.
             let script = completion_script(shell).replace("__subcmd__", " ");
             for hidden in ["__master", "__network", "unsafe-no-sync", "own-session"] {
                 assert!(!script.contains(hidden), "{shell} completes {hidden}");

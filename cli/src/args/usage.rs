@@ -1,4 +1,4 @@
-//! What is said of a command line that does not parse: clap's findings, in our three parts.
+//! Reports clap's parse errors in Holdfast's three-part error format.
 
 use std::ffi::OsString;
 
@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use super::early;
 use crate::output::{Code, Exit, Failure, Output, print_styled};
 
-/// Prints what clap has to say about a command line, be it an error or the help that was asked for.
+/// Prints clap's output for a command line: an error, or the requested help.
 pub(crate) fn report(error: &clap::Error, words: Vec<OsString>, output: Output) -> Exit {
     let kind = error.kind();
     if matches!(kind, ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
@@ -22,7 +22,7 @@ pub(crate) fn report(error: &clap::Error, words: Vec<OsString>, output: Output) 
     Exit::Usage
 }
 
-/// An error of the command line as people see it.
+/// Converts a parse error to a user-facing error.
 fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
     let text = error.to_string();
     let mut paragraphs = text.split("\n\n");
@@ -42,7 +42,7 @@ fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
     failure.help(usage(words))
 }
 
-/// How the command that was meant is used, and where all of it is explained.
+/// The usage of the intended command, and where to find its full help.
 fn usage(words: Vec<OsString>) -> String {
     let mut root = early::command();
     root.build();
@@ -63,7 +63,7 @@ fn usage(words: Vec<OsString>) -> String {
 
 #[cfg(test)]
 mod tests {
-    //! Wrong command lines are answered in three parts, and with exit code 2.
+    //! Tests that invalid command lines get a three-part error and exit code 2.
     use super::*;
 
     fn said(line: &str) -> String {
@@ -94,7 +94,7 @@ mod tests {
         assert!(said.contains("-- <COMMAND>..., or holdfast lock <list|show|release>;"), "{said}");
     }
 
-    /// Clap says nothing about usage with a bad value.
+    /// For a bad value, clap itself prints no usage.
     #[test]
     fn a_bad_value() {
         let kill = said("holdfast local kill nobody");

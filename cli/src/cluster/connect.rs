@@ -1,8 +1,9 @@
-//! From the command line to a client, and from a client's error to what people see.
+//! Builds a client from the command line, and converts client errors to user-facing errors.
 //!
-//! Invariants: a call that reached nobody (exit 3), one that reached nodes that cannot commit
-//! (exit 4), one that was refused (exit 5 or as the refusal says), and one whose outcome is unknown
-//! (exit 7) are always told apart; a write that timed out is never called failed.
+//! Invariants:
+//! - These outcomes are always distinguished: no node reached (exit 3), nodes cannot commit (exit 4), refused (exit 5,
+//!   or the refusal's own code), and unknown (exit 7).
+//! - A write that timed out is never reported as failed.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use super::probe::Probe;
 use super::{credential, endpoints, reach, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 
-/// How long the end of a session may take; it lapses by itself anyway.
+/// Timeout for closing a session, which would expire anyway.
 const CLOSE_WITHIN: Duration = Duration::from_millis(500);
-/// A session of a single command need not live long; never less than twice the call time-out.
+/// Idle time of a single command's session. It is raised to at least twice the call time-out.
 const SESSION_IDLE: Duration = Duration::from_secs(60);
 
 /// A client for one command.
@@ -25,13 +26,13 @@ pub(crate) struct Connection {
     pub(crate) client: Client,
     /// The endpoints that the client was given.
     pub(crate) endpoints: Vec<String>,
-    /// Where to show that we wait; none for what shows that itself.
+    /// Where to show a progress indicator, or `None` if the caller shows its own.
     output: Option<Output>,
 }
 
 impl Connection {
-    /// A client as the command line wants it. Fails early if nothing listens at any endpoint, unless it was told
-    /// how long to try.
+    /// Creates a client from the command line. Unless a timeout was given, fails early if nothing listens at any
+    /// endpoint.
     pub(crate) async fn open(args: &CallArgs, output: Output) -> Outcome<Self> {
         let endpoints = endpoints::resolve(&args.cluster)?;
         if args.timeout.is_none() {
@@ -52,7 +53,7 @@ impl Connection {
         Self { client, endpoints, output: None }
     }
 
-    /// The same connection for reads; with `local` one node answers them, even without a quorum.
+    /// Returns the same connection for reads. With `local`, one node answers them, even without a quorum.
     pub(crate) fn reading(&self, local: bool) -> Self {
         let connection = self.clone();
         match local {
@@ -61,7 +62,7 @@ impl Connection {
         }
     }
 
-    /// Makes a call; shows that it waits, and returns the answer or what people see instead.
+    /// Makes a call with a progress indicator. Returns the answer or a user-facing error.
     pub(crate) async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Outcome<T> {
         let waiting = self.output.map(|out| Progress::start(out, "waiting for the cluster"));
         let answer = call.await;
@@ -69,7 +70,7 @@ impl Connection {
         self.ok(answer).await
     }
 
-    /// The answer of a call, or what people see instead.
+    /// Converts a call's error to a user-facing error.
     pub(crate) async fn ok<T>(&self, result: Result<T, Error>) -> Outcome<T> {
         match result {
             Ok(answer) => Ok(answer),
@@ -77,7 +78,7 @@ impl Connection {
         }
     }
 
-    /// The endpoints to hand on in a credential file or a join line.
+    /// The endpoints to put in a credential file or a join line.
     pub(crate) fn endpoints_of(&self, members: &Members) -> Vec<String> {
         let recorded: Vec<String> =
             members.members.iter().map(|member| member.client_endpoint.clone()).collect();
@@ -90,7 +91,7 @@ impl Connection {
         close(&self.client).await;
     }
 
-    /// An error, with what the nodes say about themselves where that is the better cause.
+    /// Converts an error, using the nodes' status as its cause where that is more informative.
     pub(crate) async fn explain(&self, error: &Error) -> Failure {
         let failure = failure(error);
         if !matches!(failure.code, Code::NoQuorum | Code::Unreachable | Code::OutcomeUnknown) {
@@ -105,13 +106,13 @@ impl Connection {
     }
 }
 
-/// Ends a client's session, within bounds.
+/// Ends a client's session, with a timeout.
 pub(crate) async fn close(client: &Client) {
-    // Whether this succeeds decides nothing: an idle session ends by itself.
+    // Failure is harmless, because an idle session expires.
     let _lapses = tokio::time::timeout(CLOSE_WITHIN, client.close()).await;
 }
 
-/// What people see of an error of the client library.
+/// Converts a client library error to a user-facing error.
 pub(crate) fn failure(error: &Error) -> Failure {
     match error {
         Error::Refused { reason, code, message, .. } => refused(reason, *code, message),
@@ -174,7 +175,7 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
     failure.field("reason", reason)
 }
 
-/// Reasons that need no words of their own.
+/// The generic error for a refusal whose reason has no specific message.
 fn by_status(status: Status, message: &str) -> Failure {
     if status == Status::NotFound {
         Failure::new(Code::Absent, message)
@@ -193,7 +194,7 @@ fn lease_lost(what: &str) -> Failure {
         .help("stop what the lease allowed, open a new lease, and claim again")
 }
 
-/// Nobody carried the call out, and nothing was applied.
+/// The error for a call that no node executed.
 fn out_of_reach(error: &Error) -> Failure {
     let reasons: Vec<&str> = error
         .cause()
@@ -221,7 +222,7 @@ fn out_of_reach(error: &Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! Each kind of error ends with its own code.
+    //! Tests that each kind of error has its own code.
 
     use holdfast_client::{Attempt, Cause};
 

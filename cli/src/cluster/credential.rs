@@ -34,8 +34,8 @@ pub(crate) fn choose(flag: Option<&Path>) -> Outcome<Option<&'static Credential>
     Ok(Some(CHOSEN.get_or_init(|| credential)))
 }
 
-/// A client reads its file for each connection, and so does the command of a lock. They get a file in memory, which
-/// lasts as long as this process.
+/// Copies a credential from a stream into an in-memory file that lasts as long as this process. A client rereads the
+/// file for each connection, and so does a lock's command.
 fn from_stream(from: &Path) -> Outcome<Credential> {
     let name =
         if input::is_dash(from) { "on stdin".to_owned() } else { from.display().to_string() };
@@ -60,7 +60,7 @@ pub(crate) fn chosen() -> Option<&'static Credential> {
     CHOSEN.get()
 }
 
-/// The namespace that was named; if that is empty, the only one of the credential, or else `default`.
+/// Returns `named`. If that is empty, returns the credential's only namespace, or else `default`.
 pub(crate) fn namespace(named: &str) -> &str {
     match named {
         "" => chosen().and_then(|chosen| chosen.file().namespace.as_deref()).unwrap_or("default"),

@@ -1,7 +1,7 @@
-//! Where the cluster is, if nobody says so.
+//! Finds the endpoints of the cluster.
 //!
-//! In this order: `--endpoints`, the local cluster of `--name`, `HOLDFAST_ENDPOINTS`, the credential file,
-//! the local cluster of `HOLDFAST_NAME` or else of the name `default` if there is one, 127.0.0.1:7480.
+//! The sources, in order: `--endpoints`, the local cluster of `--name`, `HOLDFAST_ENDPOINTS`, the credential file, the
+//! local cluster of `HOLDFAST_NAME` (or the one named `default`, if it exists), and 127.0.0.1:7480.
 
 use std::net::Ipv6Addr;
 
@@ -13,7 +13,7 @@ use super::local::{LocalCluster, LocalName, Places};
 use crate::output::{Code, Failure, Outcome};
 use crate::system::environment;
 
-/// What is asked when nothing is known.
+/// The endpoint used when no other is known.
 pub(crate) const DEFAULT: &str = "127.0.0.1:7480";
 
 /// The endpoints that a command works with, at least one.
@@ -27,7 +27,7 @@ pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
     }
 }
 
-/// The endpoints that somebody named, if somebody did.
+/// The explicitly given endpoints, if any.
 fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
     if args.name.is_some() && args.endpoints.is_empty() {
         return Ok(None);
@@ -44,7 +44,7 @@ fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
     }
 }
 
-/// The local cluster that a command works with, if it is one.
+/// The local cluster that a command targets, if any.
 pub(crate) fn local(args: &ClusterArgs) -> Outcome<Option<(Places, LocalCluster)>> {
     if named(args)?.is_some() {
         return Ok(None);
@@ -58,7 +58,7 @@ pub(crate) fn local(args: &ClusterArgs) -> Outcome<Option<(Places, LocalCluster)
         })?;
         return required(&name).map(Some);
     }
-    // Without a home there is no local cluster either.
+    // Without a home directory there is no local cluster either.
     let Ok(places) = Places::of(&LocalName::default_name()) else { return Ok(None) };
     Ok(LocalCluster::load(&places)?.map(|cluster| (places, cluster)))
 }
@@ -69,13 +69,13 @@ fn required(name: &LocalName) -> Outcome<(Places, LocalCluster)> {
     Ok((places, cluster))
 }
 
-/// Endpoints one by one, as people list them: with commas between them, or blanks.
+/// Splits lists of endpoints that are separated by commas or spaces.
 pub(crate) fn split(lists: &[String]) -> Vec<String> {
     let words = lists.iter().flat_map(|list| list.split([',', ' ', '\t', '\n']));
     words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-/// As [`split`], and refuses what is no endpoint. `origin` says where the lists come from.
+/// Like [`split`], but refuses invalid endpoints. `origin` says where the lists come from.
 pub(crate) fn checked(lists: Vec<String>, origin: &str) -> Outcome<Vec<String>> {
     let endpoints = split(&lists);
     let wrong = match endpoints.iter().find(|endpoint| !is_endpoint(endpoint)) {
@@ -103,11 +103,11 @@ fn is_endpoint(text: &str) -> bool {
     })
 }
 
-/// What somebody probably meant who wrote something else than an endpoint.
+/// Suggests a correction for an invalid endpoint.
 fn meant(wrong: &str) -> Option<String> {
     let address = wrong.split_once("://").map_or(wrong, |(_, rest)| rest);
     let address = address.split('/').next().unwrap_or_default();
-    // Of an IPv6 address the last part may be a port: only brackets tell.
+    // Without brackets, the last part of an IPv6 address might be a port.
     let with_port = address.rsplit_once(':').filter(|(host, _)| host.parse::<Ipv6Addr>().is_ok());
     let meant = match with_port {
         Some((host, port)) => format!("[{host}]:{port}"),
@@ -120,7 +120,7 @@ fn meant(wrong: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    //! Endpoints are host:port, and what is not is refused before anything is sent.
+    //! Tests that anything but host:port is refused before anything is sent.
     use super::*;
 
     #[test]

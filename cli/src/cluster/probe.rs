@@ -1,10 +1,10 @@
-//! What single nodes know about themselves and their cluster, asked without anybody's agreement.
+//! Asks individual nodes for their own view of themselves and their cluster.
 //!
-//! A probe never waits for a quorum and is bounded in time, so that it answers just when nothing
-//! else does. It is the base of `status`, and of every wait for a local cluster.
+//! A probe never waits for a quorum and has a time limit, so it works even when nothing else does. `status` and all
+//! waits for a local cluster are built on it.
 //!
-//! Its waits follow the distance: each is longer by three times the duration of the first answer, and by three
-//! of the longest round trip that the nodes report. Near nodes add nothing.
+//! Its timeouts adapt to latency. Each is extended by three times the duration of the first answer, and by three times
+//! the longest round trip that the nodes report. Nearby nodes add nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -19,23 +19,23 @@ use crate::words::measured;
 
 pub(crate) use holdfast_client::{Member, NodeStatus, Role};
 
-/// How long a near node may take to answer.
+/// How long a nearby node may take to answer.
 pub(crate) const NODE_WITHIN: Duration = Duration::from_millis(700);
-/// How long a node at an unknown distance may take: six round trips of 300 ms, for a name, a tunnel, TCP, TLS and
+/// How long a node at an unknown distance may take: six round trips of 300 ms, for name lookup, a tunnel, TCP, TLS and
 /// the call.
 const FAR_WITHIN: Duration = Duration::from_secs(2);
-/// The limit of all waits, however slow the answers were.
+/// Upper limit on all timeouts, however slow the answers were.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// What the waits for near nodes already allow for distance.
+/// The latency that the timeouts for nearby nodes already allow for.
 const NEAR: Duration = Duration::from_millis(100);
 /// A first call takes three round trips: TCP, TLS, and the call.
 const ROUND_TRIPS: u32 = 3;
-/// How often a node is asked at most.
+/// Minimum interval between two requests to a node.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// The same, on this machine.
+/// The minimum interval for nodes on this machine.
 const ASK_EAGERLY: Duration = Duration::from_millis(20);
 
-/// Asks nodes one by one; cheap to clone, and keeps its connections.
+/// Asks nodes individually. It is cheap to clone, and reuses its connections.
 #[derive(Debug, Clone)]
 pub(crate) struct Probe {
     endpoints: Vec<String>,
@@ -51,7 +51,7 @@ struct Shared {
     first_answer_took: OnceLock<Duration>,
 }
 
-/// What came back from one endpoint: what the node knows, or why it said nothing.
+/// The result from one endpoint: the node's status, or why it did not answer.
 pub(crate) type Seen = Result<NodeStatus, String>;
 
 /// The last answers, by endpoint.
@@ -59,7 +59,7 @@ pub(crate) type Seen = Result<NodeStatus, String>;
 pub(crate) struct Answers {
     /// What the nodes say about themselves.
     pub(crate) seen: BTreeMap<String, Seen>,
-    /// How they judge the cluster; without a verdict if they cannot.
+    /// The nodes' verdicts on the cluster. The verdict is empty if a node cannot give one.
     pub(crate) health: BTreeMap<String, ClusterHealth>,
 }
 
@@ -80,17 +80,17 @@ impl Probe {
         Self { endpoints: endpoints.to_vec(), ask_every: ASK_EVERY, shared: Arc::default() }
     }
 
-    /// A probe that looks again at once, for waiting on nodes of this machine.
+    /// A probe that polls rapidly, for waiting on local nodes.
     pub(crate) fn eager(endpoints: &[String]) -> Self {
         Self { ask_every: ASK_EAGERLY, ..Self::new(endpoints) }
     }
 
-    /// The first refusal by a node that runs, but needs another credential.
+    /// The first refusal by a running node that needs a different credential.
     pub(crate) fn refusal(&self) -> Option<&Error> {
         self.shared.refusal.get()
     }
 
-    /// How long a node may take to answer, at the distance of the first one that did.
+    /// How long a node may take to answer, based on the latency of the first answer.
     pub(crate) fn patience(&self) -> Duration {
         (NODE_WITHIN + self.distance()).min(WAIT_MAX)
     }
@@ -105,19 +105,19 @@ impl Probe {
         clients.entry(endpoints.to_vec()).or_insert_with(connect).with_timeout(self.patience())
     }
 
-    /// The nodes that answer, asked once. Waits long enough for a far node beside near ones.
+    /// Asks once, and returns the nodes that answer. Waits long enough for a distant node among nearby ones.
     pub(crate) async fn answering(&self) -> Vec<NodeStatus> {
         self.all(FAR_WITHIN).await.into_values().filter_map(Result::ok).collect()
     }
 
-    /// Asks every node that is configured, and every member that those tell of, all at once.
-    /// Returns when each has answered or not; near nodes have `within` for that.
+    /// Asks all configured nodes, and all members that they report, concurrently. Returns when each has answered or
+    /// failed. Nearby nodes get `within` to answer.
     pub(crate) async fn all(&self, within: Duration) -> BTreeMap<String, Seen> {
         self.until(within, |_, has_all| has_all).await
     }
 
-    /// Asks all of them, and goes on asking until `is_settled` says so of what they last said, and of whether each
-    /// has answered or not at least once. One that is slow holds nobody up.
+    /// Polls all nodes until `is_settled` returns true. It gets their latest answers, and whether each has answered or
+    /// failed at least once. A slow node does not delay the others.
     pub(crate) async fn until(
         &self,
         within: Duration,
@@ -144,7 +144,7 @@ impl Probe {
     ) -> Answers {
         let began = Instant::now();
         let (mut answers, mut asking) = (Answers::default(), JoinSet::new());
-        // `open` has the questions that have not had their first reply.
+        // `open` holds the questions that still await their first reply.
         let (mut asked, mut open) = (BTreeSet::new(), BTreeSet::new());
         let mut new: Vec<_> =
             self.endpoints.iter().map(|e| (Question::Status, e.clone())).collect();
@@ -199,7 +199,7 @@ impl Probe {
             Question::Health => Reply::Health(match cluster.health(&endpoint).await {
                 Ok(health) => Some(health),
                 Err(Error::Refused { code: Code::Unimplemented, .. }) => Some(Default::default()),
-                // The reply to the other question says why.
+                // The reply to the other question carries the error.
                 Err(_) => None,
             }),
         };
@@ -224,7 +224,7 @@ impl Probe {
     }
 }
 
-/// How long to ask in all, given what has come so far.
+/// The total time to keep asking, given the answers so far.
 fn wait(
     answers: &Answers,
     open: &BTreeSet<(Question, String)>,
@@ -232,7 +232,7 @@ fn wait(
     distance: Duration,
 ) -> Duration {
     let is_unmeasured = match answers.seen.values().any(Result::is_ok) {
-        // Until the first verdict, nothing says how far the nodes are from each other.
+        // Until the first verdict arrives, the latency between nodes is unknown.
         true => answers.health.is_empty() && open.iter().any(|(q, _)| *q == Question::Health),
         false => !open.is_empty(),
     };
@@ -244,14 +244,14 @@ fn wait(
     (least + (distance + apart).saturating_sub(NEAR)).min(WAIT_MAX)
 }
 
-/// The leader among nodes that answered: one that says so itself, and in the latest term. One that
-/// has just been elected names its predecessor for a moment, and does not count yet.
+/// Finds the leader among the nodes that answered: one that claims to lead in the latest term. A newly elected node
+/// briefly reports its predecessor, and does not count yet.
 pub(crate) fn leader(seen: &[NodeStatus]) -> Option<&NodeStatus> {
     let leads = |s: &&NodeStatus| s.role == Role::Leader && s.header.leader_id == s.header.node_id;
     seen.iter().filter(leads).max_by_key(|s| s.header.term)
 }
 
-/// The last thing that an endpoint met, in few words.
+/// A short description of an endpoint's last error.
 fn reason(error: &Error) -> String {
     match error.cause().and_then(|cause| cause.attempts.last()) {
         Some(attempt) => attempt.message.clone(),
@@ -259,7 +259,7 @@ fn reason(error: &Error) -> String {
     }
 }
 
-/// What a node says that it is.
+/// A node's role, as it reports it.
 pub(crate) fn role_name(status: &NodeStatus) -> &'static str {
     match status.role {
         Role::Leader => "leader",
@@ -272,7 +272,7 @@ pub(crate) fn role_name(status: &NodeStatus) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    //! How long a probe waits.
+    //! Tests of a probe's timeouts.
 
     use super::*;
     use crate::cluster::status::testing::{Scene, link};

@@ -1,10 +1,9 @@
-//! Whether anything listens where the cluster is said to be.
+//! Fails fast if nothing listens at the cluster's endpoints.
 //!
-//! The client library tries for as long as a call may take, because a cluster that elects a leader, or a node
-//! that restarts, answers in a moment. Mostly, however, nobody listens because no node runs, and a person should
-//! not wait 10 s to hear that. A node that restarts in good order is away for some 30 ms; a node that starts
-//! listens before it does anything slow. So endpoints that all refuse connections for [`REFUSED_MAX`] count as
-//! gone.
+//! The client library retries for the whole call timeout, because a cluster in an election or a restarting node answers
+//! soon. But usually nothing listens because no node is running, and the user should not wait 10 s to learn that. A
+//! graceful restart takes about 30 ms, and a starting node listens before it does anything slow. So the cluster counts
+//! as down if all endpoints refuse connections for [`REFUSED_MAX`].
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -22,16 +21,16 @@ const REFUSED_MAX: Duration = Duration::from_millis(500);
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Returns when something listens at one of the endpoints, or might: silence is for the call to wait for.
+/// Returns once an endpoint accepts connections, or might. Waiting for an unresponsive endpoint is left to the call.
 pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
     let begin = Instant::now();
-    // A machine that is off answers nothing at all, and the system tries it for two minutes.
+    // A machine that is off does not respond at all, and the kernel would retry for two minutes.
     while timeout(REFUSED_MAX, is_refused(endpoints)).await == Ok(true) {
         if begin.elapsed() < REFUSED_MAX {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        // What status would say; a node that has come up meanwhile is there to be asked.
+        // Use the error that `status` would give. If a node has come up in the meantime, there is none.
         let failure = status::look(&Probe::new(endpoints)).await.failure();
         return failure.filter(|failure| failure.code == Code::Unreachable).map_or(Ok(()), Err);
     }
@@ -50,20 +49,20 @@ async fn is_refused(endpoints: &[String]) -> bool {
 }
 
 fn is_refusal(error: &io::Error) -> bool {
-    // A lookup that fails has no kind of its own.
+    // A failed name lookup has no dedicated error kind.
     error.kind() == io::ErrorKind::ConnectionRefused || error.raw_os_error().is_none()
 }
 
 #[cfg(test)]
 mod tests {
-    //! Whom to wait for.
+    //! Tests of which endpoints are waited for.
     use super::*;
 
     #[tokio::test]
     async fn nobody_is_waited_for_where_nothing_listens() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let there = listener.local_addr().unwrap().to_string();
-        // Of the privileged ports, nothing has this one (RFC 1078, historic).
+        // No service uses this privileged port (RFC 1078, historic).
         let gone = "127.0.0.1:1".to_owned();
         assert_eq!(check(&[gone.clone(), there]).await, Ok(()));
         let begin = Instant::now();
@@ -78,7 +77,7 @@ mod tests {
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(1).unwrap();
         let silent = listener.local_addr().unwrap();
-        // Beyond its backlog, a listener that accepts nothing drops what comes (listen(2)).
+        // Once its backlog is full, a listener that never accepts drops new connections (listen(2)).
         let mut connected = Vec::new();
         while let Ok(more) = timeout(PAUSE * 5, TcpStream::connect(silent)).await {
             connected.push(more.unwrap());

@@ -1,10 +1,10 @@
-//! What unit tests share: answers of nodes as a cluster would give them.
+//! Shared fixtures for unit tests: realistic answers from nodes.
 
 use std::time::Duration;
 
 use holdfast_client::{Claimant, Header, Member, NodeStatus, Role};
 
-/// A member that nobody leads.
+/// A member that is not the leader.
 pub(crate) fn member(id: u64, voter: bool) -> Member {
     Member {
         node_id: id,
@@ -17,7 +17,7 @@ pub(crate) fn member(id: u64, voter: bool) -> Member {
     }
 }
 
-/// What a node says in a cluster of these members and this leader; 0 for none.
+/// The status of a node in a cluster with these members and this leader (0 for no leader).
 pub(crate) fn node_status(id: u64, leader: u64, members: &[Member]) -> NodeStatus {
     let mut members = members.to_vec();
     for member in &mut members {

@@ -1,5 +1,5 @@
-//! `holdfast config`: what a node would be told with these flags, this environment and this file,
-//! and where each setting comes from.
+//! `holdfast config`: shows the settings that a node would get from the given flags, environment and file, and where
+//! each comes from.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ pub(crate) enum ConfigVerb {
     Example,
 }
 
-/// Carries out `holdfast config …`.
+/// Runs `holdfast config …`.
 pub(crate) fn run(args: &ConfigArgs, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     match &args.verb {
         ConfigVerb::Example => settings::example().trim_end().lines().for_each(print_line),
@@ -50,15 +50,15 @@ pub(crate) fn run(args: &ConfigArgs, matches: &ArgMatches, output: Output) -> Ou
     Ok(Exit::Done)
 }
 
-/// Where a setting comes from, the strongest first.
+/// Where a setting comes from, highest precedence first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Origin {
     Flag,
-    /// The variable.
+    /// The name of the environment variable.
     Environment(String),
-    /// The file.
+    /// The path of the file.
     File(String),
-    /// The setting that it takes its host from.
+    /// The setting from which it takes its host.
     Follows(&'static str),
     Default,
 }
@@ -67,7 +67,7 @@ enum Origin {
 #[derive(Debug, PartialEq, Eq)]
 struct Shown {
     key: &'static str,
-    /// None if it is not set and has no default.
+    /// `None` if it is not set and has no default.
     value: Option<String>,
     origin: Origin,
 }
@@ -137,7 +137,7 @@ impl Shown {
     }
 }
 
-/// A value as JSON has it; 64-bit numbers are strings there.
+/// Converts a value to JSON, where 64-bit numbers are strings.
 fn value_json(value: &str) -> Value {
     let line = toml::from_str::<toml::Table>(&format!("value = {value}"));
     let parsed = line.ok().and_then(|mut line| line.remove("value"));
@@ -162,7 +162,7 @@ impl Origin {
 
 #[cfg(test)]
 mod tests {
-    //! Where settings are said to come from, and that what is shown is a file again.
+    //! Tests of the reported origins, and that the output is a valid configuration file.
 
     use std::ffi::OsString;
 

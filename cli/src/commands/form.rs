@@ -1,4 +1,4 @@
-//! `holdfast form`: a new cluster of one node, written into an empty directory. Nothing is started.
+//! `holdfast form`: writes a new one-node cluster into an empty directory, without starting it.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ pub(crate) struct FormArgs {
     pub(crate) node_id: Option<u64>,
 }
 
-/// Carries out `holdfast form`.
+/// Runs `holdfast form`.
 pub(crate) fn run(args: &FormArgs, output: Output) -> Outcome<Exit> {
     let file = config_file::of(args.config.as_deref())?;
     let serve = ServeArgs {
@@ -62,7 +62,7 @@ fn text(formed: &Formed, config: Option<&Path>) -> String {
 
 #[cfg(test)]
 mod tests {
-    //! What is printed can be typed.
+    //! Tests that the printed commands can be typed as shown.
     use super::*;
 
     #[test]

@@ -1,6 +1,6 @@
-//! `holdfast init`: asks nodes with a seed to found their cluster, until they have or the time is up.
+//! `holdfast init`: asks nodes with a seed to found their cluster, and retries until the timeout.
 //!
-//! The node that is asked runs the protocol (decision 26), because the caller may not reach the listed names.
+//! The node that is asked runs the protocol (decision 26), because the caller may be unable to reach the listed names.
 
 use std::time::{Duration, Instant};
 
@@ -14,9 +14,9 @@ use crate::cluster::{ClusterArgs, connect, credential, endpoints};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress};
 use crate::words::{counted, human, parse_duration};
 
-/// How long one attempt may take. A node waits 5 s for another one that is silent.
+/// Timeout of one attempt. A node waits 5 s for an unresponsive peer.
 const ATTEMPT_MAX: Duration = Duration::from_secs(12);
-/// Pause between two attempts, and between two looks at the members.
+/// Pause between attempts, and between polls of the member list.
 const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
@@ -78,7 +78,7 @@ async fn attempt(endpoints: &[String]) -> Outcome<InitResponse> {
     answers.into_iter().max_by_key(|answer| answer.founded.len()).ok_or_else(|| failure(&errors))
 }
 
-/// The most telling of the errors, one from each endpoint.
+/// Picks the most informative of the endpoints' errors.
 fn failure(errors: &[Error]) -> Failure {
     let of_nodes =
         |failure: Failure, causes: &str| causes.lines().fold(failure, Failure::and_cause);

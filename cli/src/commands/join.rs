@@ -1,4 +1,4 @@
-//! `holdfast join`: a node that enters a secured cluster with a join line.
+//! `holdfast join`: runs a node that joins a secured cluster with a join line.
 
 use std::io::{self, BufReader, Read as _, Seek as _, Write as _};
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -41,14 +41,14 @@ pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
             .cause(error.to_string())
             .help("give it to holdfast join - on standard input"));
     }
-    // Only the first line that is not blank, so that pasting needs no end of file.
+    // Read only the first non-blank line, so that pasted input needs no end of file.
     let first = Lines::new(BufReader::new(Input::stdin()?.file.take(TEXT_BYTES_MAX))).next();
     let first = first.map_err(|error| bad("cannot read the join line").cause(error.what))?;
     let text = first.ok_or_else(|| bad("stdin has no join line"))?.text;
     let line = JoinLine::decode(&text).ok_or_else(mistyped)?;
     let (mut serve, mut file) =
         (args.serve.clone(), config_file::of(args.serve.config.as_deref())?);
-    // The line admits the node, also in a deployment whose settings name a seed.
+    // The join line admits the node, even if the settings name a seed.
     (serve.seed, file.seed) = (None, None);
     serve.join.extend(line.endpoints.iter().cloned());
     serve.client_addr = serve.client_addr.or(file.client_addr).or_else(|| towards(&line.endpoints));
@@ -67,7 +67,7 @@ fn restart_without(argument: &str, line: &JoinLine) -> io::Result<std::convert::
     Err(std::process::Command::new(std::env::current_exe()?).args(words).stdin(input).exec())
 }
 
-/// The client port at the address from which this machine reaches the cluster.
+/// Returns the client port on the local address that routes to the cluster.
 fn towards(endpoints: &[String]) -> Option<SocketAddr> {
     let mut addresses =
         endpoints.iter().filter_map(|endpoint| endpoint.to_socket_addrs().ok()).flatten();

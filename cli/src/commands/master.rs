@@ -1,4 +1,4 @@
-//! `holdfast master`: who is alive, what they own, and declaring one dead.
+//! `holdfast master`: shows which masters are alive and what they own, and expires a master.
 
 use clap::{Args, Subcommand};
 use holdfast_client::{ChangeSource, Master};
@@ -41,7 +41,7 @@ pub(crate) enum MasterVerb {
     },
 }
 
-/// Carries out `holdfast master …`.
+/// Runs `holdfast master …`.
 pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {
@@ -173,7 +173,7 @@ fn master_json(master: &Master, report: &MasterReport) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! What is said of a master.
+    //! Tests of the output for a master.
 
     use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `holdfast object`: files as stored objects, byte for byte.
+//! `holdfast object`: stores files as objects, byte for byte.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -109,7 +109,7 @@ impl FromStr for MetadataEntry {
     }
 }
 
-/// Carries out `holdfast object …`.
+/// Runs `holdfast object …`.
 pub(crate) async fn run(args: &ObjectArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?.reading(args.verb.is_local());
     let objects =
@@ -201,7 +201,7 @@ impl Objects {
         Ok(Exit::Done)
     }
 
-    /// Makes a call; shows how far it is, and returns the answer or what people see instead.
+    /// Makes a call and shows its progress. Returns the answer or a user-facing error.
     async fn call<T>(
         &self,
         doing: &'static str,

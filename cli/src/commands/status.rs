@@ -1,4 +1,4 @@
-//! `holdfast status`: one screen, one verdict.
+//! `holdfast status`: prints a one-screen verdict on the cluster's health.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::playground::local::network;
 use crate::playground::local::network::text::condition;
 use crate::words::{clock_time, human};
 
-/// How often `--watch` looks.
+/// How often `--watch` refreshes.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// Moves to the upper left corner and clears the screen (ECMA-48: CUP, ED).
 const CLEAR: &str = "\x1b[H\x1b[2J";
@@ -58,7 +58,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
                 None => {
                     let report = plugin_report(&probe, &assessment, &args.namespace);
                     let (report, backup) = tokio::join!(report, last_backup(&probe, &assessment));
-                    // It never changes the verdict.
+                    // The time of the last backup never changes the verdict.
                     (report, backup.unwrap_or_default())
                 }
             };
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     }
 }
 
-/// The weakest protection among the nodes that answer. Older releases do not tell theirs.
+/// The weakest protection among the nodes that answer. Older releases do not report theirs.
 pub(super) async fn security(probe: &Probe, assessment: &Assessment) -> Security {
     let mut asked = tokio::task::JoinSet::new();
     for endpoint in &assessment.answering {
@@ -107,7 +107,7 @@ fn with_security(mut json: Value, security: Security) -> Value {
 
 /// What Buildbot's masters report; `None` if no node answers in time. It never changes the verdict or the exit code.
 async fn plugin_report(probe: &Probe, assessment: &Assessment, namespace: &str) -> Option<Report> {
-    // Without the silent nodes, which would delay the verdict again.
+    // Skip the unresponsive nodes, which would delay the verdict again.
     let client = probe.client(&assessment.answering).with_namespace(namespace).with_local_reads();
     plugin::read::report(&client, probe.patience()).await
 }
@@ -130,13 +130,14 @@ fn backup_line(unix_ms: u64) -> String {
     format!("last backup {} ago ({})", human(age), clock_time(unix_ms))
 }
 
-/// What is cut between the nodes of a local cluster; none if it is none, or has no network.
+/// The network rules of a local cluster. `None` if the cluster is not local or has no proxy network.
 async fn network_rules(args: &StatusArgs) -> Option<Rules> {
     let (places, cluster) = endpoints::local(&args.cluster).ok()??;
     network::rules(&places, &cluster).await
 }
 
-/// A cluster that cannot write because somebody cut it is to be mended in another way.
+/// Adjusts the error for a cluster that cannot write because it was partitioned on purpose, which needs a different
+/// remedy.
 fn with_condition(failure: Failure, condition: Option<String>) -> Failure {
     let Some(condition) = condition else { return failure };
     failure
@@ -172,7 +173,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
                     .flat_map(|block| block.split('\n'))
                     .for_each(print_line);
             }
-            // A stream is one object a line, whichever JSON was asked for.
+            // A stream is always one object per line, in both JSON formats.
             Format::Json | Format::Jsonl => {
                 let mut json = with_security(json(&assessment), security);
                 plugin::json::add_to_status(&mut json, report.as_ref());
@@ -185,7 +186,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
 
 #[cfg(test)]
 mod tests {
-    //! What a local network adds.
+    //! Tests of the extra output for a local network.
 
     use super::*;
     use crate::cluster::status::testing::Scene;

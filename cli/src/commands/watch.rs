@@ -1,10 +1,10 @@
-//! `holdfast watch` and `holdfast state watch`: what changes, one line each, until interrupted.
+//! `holdfast watch` and `holdfast state watch`: print one line for each change, until interrupted.
 //!
-//! The model: every change has a path, `state/CLASS/OBJECT/KEY`, `changesource/NAME`, `master/NAME`,
-//! `stm/KEY` or `object/ID`. A watch shows the changes whose paths begin with a text. The cluster filters by
-//! kind; the rest is done here, as events name objects by their ids.
+//! Every change has a path: `state/CLASS/OBJECT/KEY`, `changesource/NAME`, `master/NAME`, `stm/KEY` or `object/ID`. A
+//! watch shows the changes whose paths start with a prefix. The cluster filters only by kind. The rest is filtered
+//! here, because events identify objects by id.
 //!
-//! Locks, `lock/NAME`, are shown only when the text asks for them: scripts that read all changes may know no
+//! Locks, `lock/NAME`, are shown only if the prefix asks for them, because scripts that read all changes may not expect
 //! such lines.
 
 use std::collections::HashMap;
@@ -21,7 +21,7 @@ use crate::output::{
 };
 use crate::words::ObjectName;
 
-/// What the paths of locks begin with.
+/// The path prefix of locks.
 const LOCK: &str = "lock/";
 
 #[derive(Debug, Args)]
@@ -36,7 +36,7 @@ pub(crate) struct WatchArgs {
     pub(crate) from_revision: Option<u64>,
 }
 
-/// Carries out `holdfast watch`.
+/// Runs `holdfast watch`.
 pub(crate) async fn run(args: &WatchArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let prefix = args.prefix.as_deref().unwrap_or_default();
@@ -64,7 +64,7 @@ pub(crate) async fn watch(
     follow(connection, options, spelt(prefix), |path| path.starts_with(prefix), output).await
 }
 
-/// Prints the changes that pass the options and whose paths are wanted; `what` is what is watched.
+/// Prints the changes that match the options and the path filter. `what` describes what is watched.
 pub(crate) async fn follow(
     connection: &Connection,
     options: WatchOptions,
@@ -73,7 +73,7 @@ pub(crate) async fn follow(
     output: Output,
 ) -> Outcome<Exit> {
     let mut watch = connection.call(connection.client.watch(options)).await?;
-    // Behind the watch's begin, so that no object is missed that is made meanwhile.
+    // List the objects after the watch has started, so that none created in between is missed.
     let objects = connection.call(connection.client.state().list_objects()).await?;
     let mut names: HashMap<i64, ObjectName> = objects
         .into_iter()
@@ -113,7 +113,7 @@ async fn follow_locks(
     }
 }
 
-/// Prints the line of a change, from what has happened as text or as JSON.
+/// Prints one change, as text or as JSON.
 fn print(
     output: Output,
     revision: u64,
@@ -123,7 +123,7 @@ fn print(
 ) {
     match output.format {
         Format::Text => print_line(&line(revision, path, &text())),
-        // A stream is one object a line, whichever JSON was asked for.
+        // A stream is always one object per line, in both JSON formats.
         Format::Json | Format::Jsonl => print_json(&row(revision, path, json())),
     }
 }
@@ -138,7 +138,7 @@ fn row(revision: u64, path: &str, mut event: Value) -> Value {
     with_schema("holdfast.watch/v1", event)
 }
 
-/// Whether a path that begins with `prefix` can be of this kind.
+/// Whether a path that starts with `prefix` can be of this kind.
 fn is_about(prefix: &str, kind: &str) -> bool {
     kind.starts_with(prefix) || prefix.starts_with(kind)
 }
@@ -147,7 +147,7 @@ fn spelt(prefix: &str) -> &str {
     if prefix.is_empty() { "everything" } else { prefix }
 }
 
-/// Asks the cluster only for the kinds that the prefix can be about.
+/// Returns filters for only the kinds that the prefix can match.
 fn filters(prefix: &str) -> Vec<WatchFilter> {
     let state = WatchFilter::State { object: None, name_prefix: String::new() };
     let kinds = [
@@ -271,7 +271,7 @@ fn lock_json(LockChange { name, slot, holder, .. }: &LockChange) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! What people see and scripts read.
+    //! Tests of the text and JSON output.
 
     use super::*;
     use crate::output::one_line;

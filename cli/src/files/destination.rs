@@ -1,12 +1,13 @@
-//! The one way to write a file that the user has named. `-` is standard output.
+//! Writes a file that the user has named. All such output goes through here. `-` is standard output.
 //!
 //! Invariants:
-//! - A regular file is written aside, synced and renamed, so it is whole or unchanged. Only its owner can read it.
-//! - Nothing else is ever replaced or removed. A link is followed. A pipe, a character device, and a descriptor
-//!   such as `/dev/stdout` are streams, which are written in place.
-//! - A stream that ends early is an error, also if its reader has gone.
-//! - Secrets do not go to a terminal.
-//! - Another user's link or pipe in a directory such as `/tmp` is refused.
+//! - A regular file is written to a temporary name, synced and renamed, so it is either complete or unchanged. Only its
+//!   owner can read it.
+//! - Nothing else is ever replaced or removed. Symlinks are followed. A pipe, a character device, or a descriptor such
+//!   as `/dev/stdout` is a stream, and is written in place.
+//! - A stream that ends early is an error, even if its reader has exited.
+//! - Secrets are not written to a terminal.
+//! - Another user's symlink or pipe in a shared directory such as `/tmp` is refused.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
@@ -20,7 +21,7 @@ use super::input::is_dash;
 use super::scratch::Scratch;
 use crate::output::{Audience, Code, Failure, Outcome, Output};
 
-/// Most links in a row, as in Linux.
+/// Maximum length of a symlink chain, as in Linux.
 const LINKS_MAX: usize = 40;
 /// The mode of `/tmp`: sticky, and writable for all.
 const SHARED: u32 = 0o1002;
@@ -28,27 +29,27 @@ const SHARED: u32 = 0o1002;
 /// Where a command's output goes.
 #[derive(Debug)]
 pub(crate) struct Destination {
-    /// As the user wrote it.
+    /// The path as the user wrote it.
     path: PathBuf,
     to: To,
 }
 
 #[derive(Debug)]
 enum To {
-    /// A regular file, or the place for a new one; no link.
+    /// The path of a regular file, existing or new. Never a symlink.
     File(PathBuf),
     Stream(File),
     Stdout(File),
 }
 
 impl Destination {
-    /// Changes nothing yet. A named pipe is opened, which waits for its reader.
+    /// Resolves a destination without changing anything. A named pipe is opened, which blocks until it has a reader.
     pub(crate) fn open(path: &Path) -> Outcome<Destination> {
         let to = To::of(path).map_err(|error| failed(path, &error))?;
         Ok(Destination { path: path.to_owned(), to })
     }
 
-    /// As [`Destination::open`], for content that nobody else may see.
+    /// Like [`Destination::open`], for secret content.
     pub(crate) fn for_secret(path: &Path, output: Output) -> Outcome<Destination> {
         let destination = Destination::open(path)?;
         let (Some(stream), name) = (destination.stream(), name(path)) else {
@@ -69,7 +70,7 @@ impl Destination {
         Ok(destination)
     }
 
-    /// A regular file and nothing else, for a name that the command has chosen.
+    /// Accepts only a regular file. For names that the command has chosen itself.
     pub(crate) fn regular(path: &Path) -> Outcome<Destination> {
         if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
             return Err(failed(path, &io::Error::other("it exists, and is not a regular file")));
@@ -94,7 +95,7 @@ impl Destination {
         self.stream().map_or(Audience::Program, Audience::of)
     }
 
-    /// Begins the content. A stream gets it at once, and a file with [`Draft::finish`].
+    /// Starts writing. A stream gets the content at once, and a file gets it on [`Draft::finish`].
     pub(crate) fn begin(&self) -> Outcome<Draft<'_>> {
         let (file, aside) = match self.stream() {
             Some(stream) => (stream.try_clone(), None),
@@ -117,7 +118,7 @@ impl Destination {
         draft.finish()
     }
 
-    /// Adds to the end, in place. `header` comes first if there is nothing yet.
+    /// Appends in place. Writes `header` first if the destination is empty.
     pub(crate) fn append(&self, header: &str, content: &str) -> Outcome<()> {
         let append = || {
             let mut file = match &self.to {
@@ -152,7 +153,7 @@ impl Destination {
         deliver().map_err(|error| self.failed(&error))
     }
 
-    /// Prints the answer of the command: on stderr, if stdout carries the content.
+    /// Prints the command's answer, to stderr if stdout carries the content.
     pub(crate) fn answer(
         &self,
         output: Output,
@@ -177,7 +178,7 @@ impl Destination {
     }
 }
 
-/// Content on its way. If it is dropped, a regular file stays as it was.
+/// Content being written. If it is dropped, a regular file stays unchanged.
 pub(crate) struct Draft<'a> {
     // Closed before its directory is removed.
     file: File,
@@ -202,7 +203,7 @@ impl Write for Draft<'_> {
     }
 }
 
-/// What people call a destination.
+/// A destination's name in messages.
 pub(crate) fn name(path: &Path) -> String {
     if is_dash(path) { "stdout".to_owned() } else { path.display().to_string() }
 }
@@ -236,8 +237,8 @@ impl To {
     }
 }
 
-/// The path at the end of all links; `None` if it leads through a descriptor. A file that is open must not be
-/// replaced: its holder would go on writing to the old one.
+/// Resolves all symlinks. Returns `None` if the path leads through a descriptor. An open file must not be replaced,
+/// because its holder would keep writing to the old one.
 fn behind_links(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..=LINKS_MAX {
@@ -246,8 +247,8 @@ fn behind_links(path: &Path) -> io::Result<Option<PathBuf>> {
         };
         let (dir, user) = (dir_of(&path).metadata()?, rustix::process::geteuid().as_raw());
         if dir.mode() & SHARED == SHARED && ![user, dir.uid()].contains(&found.uid()) {
-            // The rule of `protected_symlinks` and `protected_fifos` in proc(5), which covers neither `read_link`
-            // nor an `open` that creates nothing.
+            // Apply the rule of `protected_symlinks` and `protected_fifos` in proc(5). The kernel does not apply it to
+            // `read_link`, or to an `open` that creates nothing.
             return Err(io::Error::other("it belongs to another user, in a shared directory"));
         }
         if !found.is_symlink() {
@@ -276,7 +277,7 @@ fn failed(path: &Path, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! Rule 10 of the command line, on pipes and links in a temporary directory.
+    //! Tests of command-line rule 10, with pipes and links in a temporary directory.
 
     use std::os::fd::AsRawFd as _;
     use std::os::unix::fs::symlink;
@@ -320,7 +321,7 @@ mod tests {
         destination.write(b"a").unwrap();
         assert_eq!(io::Read::read(&mut reader, &mut [0; 9])?, 1);
         drop(reader);
-        // More than a pipe holds: a child of another test may have the reader for a moment.
+        // Write more than a pipe holds, because another test's child may briefly hold the reader open.
         let failure = destination.write(&vec![0; 2 << 20]).unwrap_err();
         assert!(failure.help.unwrap().contains("incomplete"));
         assert!(pipe.metadata()?.file_type().is_fifo());

@@ -1,8 +1,8 @@
-//! Data directories below `~`.
+//! Expands `~` in the paths of data directories.
 //!
-//! A shell replaces `~` at the beginning of a word only, so it reaches us from configuration files, unit files
-//! and `--data-dir=~/x`. It means the home directory there, too. Releases before this rule made a directory that
-//! is called `~`; one that holds a node's data goes on being used.
+//! A shell expands `~` only at the start of a word, so it arrives unexpanded from configuration files, unit files and
+//! `--data-dir=~/x`. It still means the home directory. Older releases created a directory literally named `~`, which
+//! stays in use if it holds a node's data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::input;
 use crate::output::{Code, Failure, Outcome};
 use crate::system::environment;
 
-/// What a node's data directory has.
+/// The file that marks a node's data directory.
 const IDENTITY: &str = "IDENTITY";
 
 /// A data directory as an absolute path.
@@ -20,7 +20,7 @@ pub(crate) fn data_dir(dir: &Path) -> Outcome<PathBuf> {
     data_dir_of(dir, environment::absolute_path("HOME"))
 }
 
-/// Refuses `-` for a directory. Its user expects standard output, and would leave secrets on the disk.
+/// Refuses `-` as a directory. The user expects standard output, and would unknowingly leave secrets on disk.
 pub(crate) fn refuse_dash(dir: &Path) -> Outcome<()> {
     match input::is_dash(dir) && !dir.is_dir() {
         true => {
@@ -45,7 +45,7 @@ fn data_dir_of(dir: &Path, home: Option<PathBuf>) -> Outcome<PathBuf> {
     })
 }
 
-/// Whether a directory is a node's, or holds those of a local cluster.
+/// Whether a directory is a node's data directory, or contains those of a local cluster.
 fn holds_nodes(dir: &Path) -> bool {
     let is_node = |dir: &Path| dir.join(IDENTITY).exists();
     is_node(dir)
@@ -54,7 +54,7 @@ fn holds_nodes(dir: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! What `~` means.
+    //! Tests of `~` expansion.
     use super::*;
 
     #[test]

@@ -19,7 +19,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::lines::{Bad, Line as TextLine, Lines};
 use crate::output::Audience;
 
-/// What the first line says.
+/// The schema name in the first line.
 pub(crate) const SCHEMA: &str = "holdfast.export/v1";
 
 /// Where the rows of a file are from.
@@ -32,7 +32,7 @@ pub(crate) struct Head {
     pub(crate) cluster_id: String,
     /// The namespace.
     pub(crate) namespace: String,
-    /// What they are true at.
+    /// The revision of the rows.
     pub(crate) revision: Number<u64>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// All of them.
+    /// The total number of rows.
     pub(crate) fn total(&self) -> u64 {
         self.masters.0 + self.changesources.0 + self.objects.0 + self.state.0
     }
@@ -75,7 +75,7 @@ impl fmt::Display for Counts {
     }
 }
 
-/// A line behind the first one.
+/// Any line after the first.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 enum Line {
@@ -86,7 +86,7 @@ enum Line {
     End { rows: Counts, crc32: String },
 }
 
-/// A number of 64 bits, as a text.
+/// A 64-bit number, encoded as a string.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Number<T>(pub(crate) T);
 
@@ -170,7 +170,7 @@ impl<W: Write> Writer<W> {
         self.line(&Line::of(row))
     }
 
-    /// Ends the file; gives it back, with how many rows it has.
+    /// Finishes the file. Returns the output and the row counts.
     pub(crate) fn end(mut self) -> io::Result<(W, Counts)> {
         let crc32 = format!("{:08x}", self.crc.clone().finalize());
         self.line(&Line::End { rows: self.counts, crc32 })?;
@@ -186,7 +186,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Reads a file, row by row; the file is whole once there is no row more.
+/// Reads a file row by row. The file is verified once the last row has been read.
 #[derive(Debug)]
 pub(crate) struct Reader<R> {
     lines: Lines<R>,
@@ -224,7 +224,7 @@ impl<R: BufRead> Reader<R> {
         &self.counts
     }
 
-    /// The next row and its line; none if it was the last one, and the file is whole.
+    /// Returns the next row and its line number, or `None` at the end of a valid file.
     pub(crate) fn next(&mut self) -> Result<Option<(u64, Row)>, Bad> {
         let cut = "the file ends without its last line: it was cut short";
         let text = self.lines.next()?.ok_or_else(|| self.lines.bad(cut))?;
@@ -275,7 +275,7 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// A line counts as it was written, whatever an editor has done to its end.
+    /// Checksums a line as it was written, regardless of how an editor changed its ending.
     fn add_to_crc(&mut self, line: &TextLine) {
         self.crc.update(line.text.as_bytes());
         self.crc.update(b"\n");
@@ -284,7 +284,7 @@ impl<R: BufRead> Reader<R> {
 
 #[cfg(test)]
 mod tests {
-    //! What is written is what is read, and whatever is not is found out.
+    //! Tests that files round-trip and that damage is detected.
     use super::*;
 
     fn head() -> Head {
@@ -357,11 +357,11 @@ mod tests {
     #[test]
     fn a_file_cut_anywhere_is_refused_at_its_last_line() {
         let file = file();
-        // The last newline says nothing.
+        // The final newline is optional.
         for len in 0..file.len() - 1 {
             let lines = file[..len].iter().filter(|byte| **byte == b'\n').count() as u64;
             let bad = read(&file[..len]).unwrap_err();
-            // A line of which only the newline is missing is whole, and the next one is missed.
+            // A line that lacks only its newline is complete, so the error names the next line.
             let missed = lines + 1 + u64::from(file[len] == b'\n');
             assert_eq!(bad.line, missed, "{len}: {bad:?}");
             assert!(len == 0 || bad.what.contains("cut short"), "{len}: {bad:?}");

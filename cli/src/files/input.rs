@@ -1,7 +1,9 @@
-//! The one way to read a file that the user has named. `-` is standard input.
+//! Reads a file that the user has named. All such input goes through here. `-` is standard input.
 //!
-//! Invariants: a pipe works wherever a file does; input beyond its limit is refused, never cut, and is not read to
-//! its end; standard input has one reader.
+//! Invariants:
+//! - A pipe works wherever a file does.
+//! - Input over its limit is refused without being read to the end. It is never truncated.
+//! - Standard input has only one reader.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write as _};
@@ -12,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::output::{Code, Failure, Outcome};
 
-/// What errors call `-`.
+/// The name of `-` in errors.
 pub(crate) const STDIN: &str = "stdin";
 
 static IS_STDIN_TAKEN: AtomicBool = AtomicBool::new(false);
@@ -22,7 +24,7 @@ pub(crate) fn is_dash(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// Whether a second run of this program would not find the same content: standard input, or a pipe.
+/// Whether a path can be read only once: standard input or a pipe.
 pub(crate) fn is_read_once(path: &Path) -> bool {
     is_dash(path) || path.metadata().is_ok_and(|found| found.file_type().is_fifo())
 }
@@ -31,7 +33,7 @@ pub(crate) fn is_read_once(path: &Path) -> bool {
 #[derive(Debug)]
 pub(crate) struct Input {
     pub(crate) file: File,
-    /// For people.
+    /// The name for messages.
     pub(crate) name: String,
 }
 
@@ -60,7 +62,7 @@ impl Input {
         })
     }
 
-    /// All of it, if it has at most `bytes_max` bytes.
+    /// Reads the whole input. Fails if it exceeds `bytes_max` bytes.
     pub(crate) fn bytes(self, bytes_max: u64) -> Outcome<Vec<u8>> {
         let (mut bytes, Input { file, name }) = (Vec::new(), self);
         let read = (&file).take(bytes_max + 1).read_to_end(&mut bytes);
@@ -71,7 +73,7 @@ impl Input {
         Err(too_large(&name, size, bytes_max))
     }
 
-    /// The same as text, without a byte-order mark, and with LF for CRLF and CR.
+    /// Reads the whole input as text, without a byte-order mark and with CRLF and CR converted to LF.
     pub(crate) fn text(self, bytes_max: u64) -> Outcome<String> {
         let what = format!("{} is not UTF-8 text", self.name);
         let bytes = self.bytes(bytes_max)?;
@@ -80,7 +82,7 @@ impl Input {
         Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
     }
 
-    /// For input of any size that is read more than once.
+    /// Makes an input of any size readable more than once.
     pub(crate) fn replayable(mut self) -> Outcome<Replay> {
         let is_file = self.file.metadata().is_ok_and(|found| found.is_file());
         if is_file && self.file.stream_position().is_ok_and(|position| position == 0) {
@@ -93,7 +95,7 @@ impl Input {
     }
 }
 
-/// The refusal of an input; `size` is `None` for a pipe.
+/// The error for an input that is too large. `size` is `None` for a pipe.
 pub(crate) fn too_large(name: &str, size: Option<u64>, bytes_max: u64) -> Failure {
     let what = match size {
         Some(size) => format!("{name} is {size} bytes; the limit is {bytes_max}"),
@@ -109,8 +111,8 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
     }
 }
 
-/// An input that can begin again. A pipe is copied to a temporary file only as far as it has been read, so a bad
-/// line is refused before the rest has arrived.
+/// An input that can be rewound. A pipe is copied to a temporary file only as it is read, so a bad line is refused
+/// before the rest has arrived.
 #[derive(Debug)]
 pub(crate) struct Replay {
     known: File,
@@ -118,7 +120,7 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    /// Of a regular file, at its beginning.
+    /// Wraps a regular file that is positioned at its start.
     pub(crate) fn of(file: File) -> Replay {
         Replay { known: file, rest: None }
     }
@@ -136,7 +138,7 @@ impl Read for Replay {
         };
         let new = rest.read(buffer)?;
         if new == 0 {
-            // A terminal would wait for more.
+            // Do not read again after the end, because a terminal would wait for more input.
             self.rest = None;
         }
         self.known.write_all(&buffer[..new]).map_err(|error| {

@@ -1,24 +1,24 @@
-//! The lines of a text file, as editors and other systems leave them.
+//! Reads a text file line by line, tolerating the quirks of editors and other systems.
 //!
-//! Forgiven is what changes no meaning: CRLF or CR, blanks around a line, blank lines, a byte-order mark, no newline at
-//! the end. Everything else is named with its line.
+//! It accepts differences that do not change the meaning: CRLF or CR, whitespace around a line, blank lines, a
+//! byte-order mark, and a missing final newline. Any other problem is reported with its line number.
 
 use std::io::BufRead;
 
 use holdfast_proto::text::decode;
 
-/// Longest line, in bytes: the largest value, with each byte spelt as `\u0000`, and its names.
+/// Maximum line length in bytes. It fits the largest value with every byte escaped as `\u0000`, plus its names.
 const LINE_BYTES_MAX: usize = 8 << 20;
 
-/// What may stand around a line of JSON (RFC 8259, section 2).
+/// The whitespace allowed around a line of JSON (RFC 8259, section 2).
 const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// What is wrong with a file, and at which line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Bad {
-    /// From 1 on.
+    /// The line number, counted from 1.
     pub(crate) line: u64,
-    /// For people.
+    /// The error message.
     pub(crate) what: String,
 }
 
@@ -28,18 +28,18 @@ pub(crate) struct Lines<R> {
     input: R,
     /// The last line that was read.
     line: u64,
-    /// Whether that line ended with CR, so that an LF behind it ends no further line.
+    /// Whether that line ended with CR, so that a following LF does not end another line.
     is_behind_cr: bool,
 }
 
-/// A line that says something.
+/// A non-blank line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Line {
-    /// From 1 on.
+    /// The line number, counted from 1.
     pub(crate) number: u64,
-    /// Without blanks around it.
+    /// The text, without surrounding whitespace.
     pub(crate) text: String,
-    /// Whether a newline follows; if not, the file may have been cut here.
+    /// Whether a newline follows. If not, the file may have been truncated here.
     is_ended: bool,
 }
 
@@ -49,7 +49,7 @@ impl<R: BufRead> Lines<R> {
         Lines { input, line: 0, is_behind_cr: false }
     }
 
-    /// The next line that says something; none at the end of the file.
+    /// Returns the next non-blank line, or `None` at the end of the file.
     pub(crate) fn next(&mut self) -> Result<Option<Line>, Bad> {
         loop {
             self.line += 1;
@@ -65,12 +65,12 @@ impl<R: BufRead> Lines<R> {
         }
     }
 
-    /// Something that is wrong where the reader is.
+    /// Creates an error at the current line.
     pub(crate) fn bad(&self, what: impl Into<String>) -> Bad {
         Bad { line: self.line, what: what.into() }
     }
 
-    /// A line with its end. It never waits for the byte behind that.
+    /// Reads a line including its terminator. Never waits for the byte after the terminator.
     fn read_line(&mut self) -> Result<Vec<u8>, Bad> {
         let mut bytes = Vec::new();
         while !bytes.last().is_some_and(is_end) {
@@ -98,11 +98,11 @@ fn is_end(byte: &u8) -> bool {
 }
 
 impl Line {
-    /// What is wrong with a line that is not the JSON that it should be.
+    /// The error for a line that is not the expected JSON.
     pub(crate) fn bad(&self, error: &serde_json::Error) -> Bad {
         let what = match self.is_ended || !error.is_eof() {
             true => {
-                // The parser has seen one line only, and calls it the first.
+                // The parser saw only one line, so it always reports line 1.
                 error.to_string().replace(" at line 1 column ", ", at character ")
             }
             false => "it ends in the middle: the file was cut short".to_owned(),
@@ -113,7 +113,7 @@ impl Line {
 
 #[cfg(test)]
 mod tests {
-    //! What is forgiven, and what is named.
+    //! Tests of what is tolerated and what is reported.
     use super::*;
 
     fn all(bytes: &[u8]) -> Result<Vec<(u64, String)>, Bad> {

@@ -1,6 +1,6 @@
-//! A private directory for unfinished work, which goes away even if its process is killed.
+//! A private directory for unfinished work, which is cleaned up even if its process is killed.
 //!
-//! Its owner locks a file in it. The next scratch directory in the same place removes those whose lock is free.
+//! Its owner locks a file in it. Creating another scratch directory in the same place removes those that are unlocked.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -30,7 +30,7 @@ impl Scratch {
     }
 
     pub(crate) fn create(parent: &Path) -> io::Result<Scratch> {
-        // A directory that cannot be listed may still be written.
+        // A directory that cannot be listed may still be writable.
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
             let owner = || File::options().write(true).open(entry.path().join(OWNER));
             if entry.file_name().to_string_lossy().starts_with(PREFIX)
@@ -43,7 +43,8 @@ impl Scratch {
         let private = Permissions::from_mode(0o700);
         let dir =
             tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
-        // It gets its name once it is locked. Where the file system has no locks, nobody removes it.
+        // The lock file gets its name only once it is locked. On a file system without locks, the directory is thus
+        // never swept.
         let unnamed = dir.path().join("unlocked");
         let owner = File::create(&unnamed)?;
         if owner.try_lock().is_ok() {

@@ -1,11 +1,11 @@
-//! Values that people write down by hand, one a line:
+//! Files of handwritten values, one per line:
 //!
 //! ```text
 //! {"object": "demo", "key": "greeting", "json": "hello"}
 //! ```
 //!
-//! Such a file has no ids, no counts and no checksum, so nothing protects it from being cut short. An export has
-//! all that, and is told from it by its first line.
+//! Such a file has no ids, counts or checksum, so truncation is not detected. An export has all of these. The first
+//! line distinguishes the two formats.
 
 use std::io::BufRead;
 
@@ -19,9 +19,9 @@ use crate::words::ObjectName;
 /// A value, and where it belongs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Value {
-    /// The line that it is from.
+    /// Its line number.
     pub(crate) line: u64,
-    /// As the command line spells it.
+    /// The object, in command-line syntax.
     pub(crate) object: ObjectName,
     /// The key in that object.
     pub(crate) key: String,
@@ -38,7 +38,7 @@ struct Line<'a> {
     json: &'a RawValue,
 }
 
-/// Whether a file begins like this and not like an export.
+/// Whether a file is a value file rather than an export, judging by its first line.
 pub(crate) fn is_one(file: impl BufRead) -> bool {
     #[derive(Deserialize)]
     struct Begin {
@@ -48,12 +48,12 @@ pub(crate) fn is_one(file: impl BufRead) -> bool {
     let Ok(Some(first)) = Lines::new(file).next() else { return false };
     match serde_json::from_str::<Begin>(&first.text) {
         Ok(begin) => begin.object.is_some() && begin.kind.is_none(),
-        // Somebody mistyped it.
+        // The line may be a value with a typo.
         Err(_) => first.text.contains("\"object\"") && first.text.contains("\"key\""),
     }
 }
 
-/// The next value of a file; none at its end.
+/// Returns the next value, or `None` at the end of the file.
 pub(crate) fn next(lines: &mut Lines<impl BufRead>) -> Result<Option<Value>, Bad> {
     let Some(line) = lines.next()? else { return Ok(None) };
     let Line { object, key, json } =
@@ -64,7 +64,7 @@ pub(crate) fn next(lines: &mut Lines<impl BufRead>) -> Result<Option<Value>, Bad
 
 #[cfg(test)]
 mod tests {
-    //! What people write.
+    //! Tests with handwritten input.
     use super::*;
 
     fn all(text: &str) -> Result<Vec<(u64, String, String, String)>, Bad> {

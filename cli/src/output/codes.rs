@@ -1,13 +1,13 @@
-//! Exit codes and error codes: the two contracts that scripts read.
+//! Exit codes and error codes, which scripts rely on.
 //!
-//! Every error that the binary prints carries one [`Code`]: it is a section of the runbook, and it
-//! decides the exit code. Invariants:
-//! - a code has exactly one exit code, and the exit codes are those of the table in `holdfast help`;
-//! - [`Code::ALL`] holds every code, and the runbook has a section for each of them (tested).
+//! Every error that the binary prints carries one [`Code`]. The code names a section of the runbook and determines the
+//! exit code. Invariants:
+//! - Each code has exactly one exit code, from the table in `holdfast help`.
+//! - [`Code::ALL`] holds every code, and the runbook has a section for each (tested).
 //!
-//! What it leaves out: the wording of errors, which belongs to whoever reports one.
+//! Error messages are not defined here, but where each error is reported.
 
-/// What a run of the command ends with.
+/// The exit status of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// Done, or the answer is yes.
@@ -20,7 +20,7 @@ pub(crate) enum Exit {
     Unreachable,
     /// Nodes answer, but the cluster cannot write.
     CannotWrite,
-    /// The cluster refused: a stale fence, a limit, a member that cannot be spared.
+    /// The cluster refused, for example for a stale fence, a limit or an indispensable member.
     Refused,
     /// Not healthy, but writes work.
     Degraded,
@@ -28,15 +28,15 @@ pub(crate) enum Exit {
     Unknown,
     /// Data that cannot be used: corrupt, of another cluster, copied.
     BadData,
-    /// Something is in the way: a port, a directory, a cluster that is up already.
+    /// A conflict, such as a port or directory in use, or a cluster that is already up.
     InTheWay,
-    /// A bug of ours.
+    /// A bug in Holdfast.
     Bug,
     /// Ended by SIGINT.
     Interrupted,
     /// Ended by SIGTERM.
     Terminated,
-    /// What a command ended with that was run for the caller.
+    /// The exit code of a command that was run for the caller.
     OfCommand(u8),
 }
 
@@ -85,7 +85,7 @@ macro_rules! codes {
         pub(crate) enum Code { $(#[doc = $name] $variant),* }
 
         impl Code {
-            /// Every code there is, in the order of the runbook.
+            /// All codes, in runbook order.
             pub(crate) const ALL: &[Self] = &[$(Self::$variant),*];
 
             /// The code as it is printed.
@@ -93,7 +93,7 @@ macro_rules! codes {
                 match self { $(Self::$variant => $name),* }
             }
 
-            /// What the process exits with after this error.
+            /// The exit status for this error.
             pub(crate) const fn exit(self) -> Exit {
                 match self { $(Self::$variant => Exit::$exit),* }
             }
@@ -185,7 +185,7 @@ codes! {
 }
 
 impl Code {
-    /// The code of that name, if we know it.
+    /// Returns the code with this name, if any.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.name() == name)
     }
@@ -193,7 +193,7 @@ impl Code {
 
 #[cfg(test)]
 mod tests {
-    //! The numbers that scripts rely on stay what they are.
+    //! Tests that the exit codes do not change.
     use super::*;
 
     #[test]
@@ -229,7 +229,7 @@ mod tests {
         assert_eq!(Code::from_name("no-such-code"), None);
     }
 
-    /// The node's sources are searched for its codes, because no type lists them.
+    /// Searches the node's source files for its codes, because no type lists them.
     #[test]
     fn every_code_of_the_node_is_ours_too() {
         let node = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/src");

@@ -1,4 +1,4 @@
-//! What the command says when it cannot do what was asked.
+//! The command's error messages.
 //!
 //! Every error has up to three parts, and a code that `holdfast help CODE` explains offline:
 //!
@@ -8,9 +8,10 @@
 //!    help: bring back n2 or n3. Nothing is lost; stale reads work with --local.
 //! ```
 //!
-//! Invariants: errors go to stderr, as text or (with `-o json`) as one object of the schema
-//! `holdfast.error/v1`; the exit code follows from the code alone. In text, control characters and newlines
-//! are escaped, so the parts may hold any name.
+//! Invariants:
+//! - Errors go to stderr, as text or (with `-o json`) as one object of the schema `holdfast.error/v1`.
+//! - The error code alone determines the exit code.
+//! - In text, control characters and newlines are escaped, so the parts may contain any name.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -22,20 +23,20 @@ use tokio::task::JoinError;
 use super::codes::Code;
 use super::escape::one_line;
 
-/// An error as people and scripts see it.
+/// A user-facing error, printed as text or JSON.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// The runbook section; decides the exit code.
+    /// The runbook section, which also determines the exit code.
     pub(crate) code: Code,
     /// What failed, naming the thing and its value.
     pub(crate) what: String,
-    /// Why; left out where `what` says it all.
+    /// Why it failed. Omitted if `what` already says so.
     pub(crate) cause: Option<String>,
     /// What to do about it.
     pub(crate) help: Option<String>,
     /// Further lines of the cause and of the help.
     pub(crate) more: Box<More>,
-    /// What a script may want to read, as further members of the JSON object.
+    /// Extra members of the JSON object, for scripts.
     pub(crate) fields: Vec<(&'static str, String)>,
 }
 
@@ -46,7 +47,7 @@ pub(crate) struct More {
     help: Vec<String>,
 }
 
-/// The result of whatever can fail in front of a person.
+/// A result with a user-facing error.
 pub(crate) type Outcome<T> = Result<T, Failure>;
 
 impl Failure {
@@ -107,17 +108,17 @@ impl Failure {
             .help(help)
     }
 
-    /// Something that cannot happen did.
+    /// An internal error: something supposedly impossible happened.
     pub(crate) fn bug(what: impl Into<String>) -> Self {
         Self::new(Code::Bug, what).help("please report this with the command and what it printed")
     }
 
-    /// The three parts as text, with the colour codes that the printer strips where unwanted.
+    /// Formats the three parts as text with colour codes, which the printer strips if needed.
     pub(crate) fn to_text(&self) -> String {
         let red = anstyle::AnsiColor::Red.on_default().bold();
         let mut text = format!("{red}error[{}]{red:#}: {}", self.code.name(), one_line(&self.what));
         for (label, lines) in self.parts() {
-            // Further lines of a part stand below its first one.
+            // Align the further lines of a part below its first line.
             for (nth, line) in lines.into_iter().enumerate() {
                 let label = if nth == 0 { format!("{label}:") } else { String::new() };
                 text += &format!("\n{label:>8} {}", one_line(line));
@@ -142,10 +143,10 @@ impl Failure {
         Value::Object(object)
     }
 
-    /// Reads back the last error that a process of ours printed as text, for instance a node into
-    /// its log. None if there is none of a code that we know.
+    /// Parses the last error that a Holdfast process printed as text, for example into a node's log. Returns `None` if
+    /// there is no error with a known code.
     pub(crate) fn parse_last(text: &str) -> Option<Self> {
-        // A log may hold colours if somebody forced them.
+        // A log may contain colour codes if they were forced on.
         let text = anstream::adapter::strip_str(text).to_string();
         let lines: Vec<&str> = text.lines().collect();
         let start = lines.iter().rposition(|line| line.starts_with("error["))?;
@@ -187,7 +188,7 @@ impl From<JoinError> for Failure {
 
 #[cfg(test)]
 mod tests {
-    //! The shape of errors: text, JSON, and back from a node's log.
+    //! Tests of errors as text and JSON, and of parsing them from a node's log.
     use super::*;
 
     fn no_quorum() -> Failure {

@@ -1,26 +1,26 @@
-//! Text that others chose, made safe to show.
+//! Escapes untrusted text so that it is safe to display.
 //!
-//! `output` applies these rules to all that it prints, so commands seldom need them. Text for people is escaped
-//! wherever it goes, because logs and pagers lead to terminals too. Stored bytes and JSON are escaped only on a
-//! terminal, and reach a program unchanged.
+//! `output` applies these rules to everything it prints, so commands rarely need them. Human-readable text is always
+//! escaped, because logs and pagers end up on terminals too. Stored bytes and JSON are escaped only on a terminal, and
+//! reach programs unchanged.
 
 use std::borrow::Cow;
 use std::io::IsTerminal;
 
 use holdfast_proto::text::is_control;
 
-/// A text on one line, with its control characters spelt `\n`, `\t` and `\u{1b}`. A second call changes nothing.
+/// Puts a text on one line, escaping control characters as `\n`, `\t` and `\u{1b}`. Idempotent.
 pub(crate) fn one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     push_escaped(&mut line, text, &[]);
     line
 }
 
-/// The same JSON value, without the control characters that JSON allows inside strings.
+/// Returns the same JSON value, escaping the control characters that JSON allows inside strings.
 pub(crate) fn json(text: &str) -> String {
     let mut json = String::with_capacity(text.len());
     for c in text.chars() {
-        // Those below the blank can only stand between values. All others have four digits.
+        // Control characters below U+0020 can occur only between values. All others fit into four hex digits.
         match c > ' ' && is_control(c) {
             true => json += &format!("\\u{:04x}", u32::from(c)),
             false => json.push(c),
@@ -29,7 +29,7 @@ pub(crate) fn json(text: &str) -> String {
     json
 }
 
-/// What reads an output.
+/// The kind of reader that an output has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
     Terminal,
@@ -48,7 +48,8 @@ impl Audience {
         }
     }
 
-    /// Stored bytes. A terminal gets their lines and tabs, and `\xff` for a byte that is not UTF-8.
+    /// Prepares stored bytes for output. On a terminal, newlines and tabs are kept, and a non-UTF-8 byte is shown like
+    /// `\xff`.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         if self == Audience::Program {
             return bytes.into();
@@ -73,7 +74,7 @@ fn push_escaped(to: &mut String, text: &str, kept: &[char]) {
 
 #[cfg(test)]
 mod tests {
-    //! Rule 11 of the command line: no control character reaches a terminal.
+    //! Tests of command-line rule 11: no control character reaches a terminal.
     use super::*;
 
     #[test]

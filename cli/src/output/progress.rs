@@ -1,7 +1,7 @@
-//! A sign of life for what takes long.
+//! Progress indicators for slow operations.
 //!
-//! On a terminal a spinner appears after half a second, or a bar where it is known how much there is to do;
-//! elsewhere one plain line comes after two seconds and then one every ten. Nothing is shown for what is quick, and nothing with `-o json`.
+//! On a terminal, a spinner appears after half a second, or a bar if the total is known. Otherwise a plain line is
+//! printed after two seconds, and then every ten. Nothing is shown for quick operations, or with `-o json`.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use crate::words::human;
 const SPINNER_AFTER: Duration = Duration::from_millis(500);
 const LINE_AFTER: Duration = Duration::from_secs(2);
 const LINE_EVERY: Duration = Duration::from_secs(10);
-/// A transfer of which it is known how large it is.
+/// The template for a transfer of known size.
 const BAR: &str = "{msg} [{bar:30}] {binary_bytes} of {binary_total_bytes} ({eta} left)";
 
-/// Shows that we wait, until it is dropped.
+/// A progress indicator, shown until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Progress {
     task: Option<JoinHandle<()>>,
@@ -35,14 +35,14 @@ impl Progress {
         }
     }
 
-    /// Begins to wait for `what`, for instance "waiting for 3 nodes". Needs the async runtime.
+    /// Starts an indicator with the text `what`, such as "waiting for 3 nodes". Needs the async runtime.
     pub(crate) fn start(output: Output, what: impl Into<String>) -> Self {
         let what = one_line(&what.into());
         Self::show(output, move || what.clone(), |bar, what| bar.set_message(what()))
     }
 
-    /// Begins to wait for a transfer, for instance "loading", of which `how_far` says how many bytes are
-    /// done and how many there are; none as long as that is not known. Needs the async runtime.
+    /// Starts an indicator for a transfer, such as "loading". `how_far` reports the bytes done and the total, once they
+    /// are known. Needs the async runtime.
     pub(crate) fn bytes(
         output: Output,
         doing: &'static str,
@@ -58,7 +58,7 @@ impl Progress {
         Self::show(output, line, move |bar, line| {
             let (done, total) = how_far();
             if total > 0 && bar.length().is_none() {
-                // What is not understood leaves the spinner as it is.
+                // If the template is invalid, keep the spinner.
                 if let Ok(style) = ProgressStyle::with_template(BAR) {
                     bar.set_style(style);
                 }
@@ -121,7 +121,7 @@ async fn print_lines(line: impl Fn() -> String) {
     }
 }
 
-/// Bytes for people.
+/// Formats a byte count for display.
 fn mib(bytes: u64) -> String {
     indicatif::BinaryBytes(bytes).to_string()
 }

@@ -1,11 +1,11 @@
-//! The runbook, carried in the binary, so that `holdfast help CODE` works when nothing else does.
+//! The runbook, embedded in the binary so that `holdfast help CODE` works when nothing else does.
 
 use super::codes::Code;
 
 /// A link to `docs/runbook.md`, whose sections are named after the codes.
 const RUNBOOK: &str = include_str!("runbook.txt");
 
-/// The section of a code, heading included; none if it has none, which a test rules out.
+/// Returns a code's section, including its heading. A test ensures that this is never `None`.
 pub(crate) fn section(code: Code) -> Option<&'static str> {
     find(RUNBOOK, code.name())
 }
@@ -23,7 +23,7 @@ fn find(text: &'static str, name: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    //! Every code that can be printed is explained, and nothing else is.
+    //! Tests that the runbook explains every code, and nothing else.
     use super::*;
 
     #[test]

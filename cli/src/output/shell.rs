@@ -1,5 +1,5 @@
-//! Lines for copying. Whatever a name holds, a POSIX shell passes it on as one word, and `holdfast` does not take it
-//! for an option.
+//! Builds commands for the user to copy. Any name is quoted so that a POSIX shell passes it as one word, and `holdfast`
+//! does not mistake it for an option.
 
 use holdfast_proto::secrets::JoinLine;
 
@@ -11,9 +11,9 @@ pub(crate) fn option(name: &str, value: &str) -> String {
     format!("{name}{between}{}", word(value))
 }
 
-/// A line that runs `holdfast`. The operands are quoted here; the options are finished words.
+/// Builds a `holdfast` command line. The operands are quoted here, but the options must already be quoted.
 ///
-/// Not for `holdfast lock`, where `--` begins a command.
+/// Do not use it for `holdfast lock`, where `--` begins a command.
 pub(crate) fn command(verb: &str, operands: &[&str], options: &[&str]) -> String {
     let words: Vec<String> = operands.iter().map(|operand| word(operand)).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -31,7 +31,7 @@ pub(crate) fn join(line: &JoinLine) -> String {
 
 #[cfg(test)]
 mod tests {
-    //! Real shells read the words back.
+    //! Tests that real shells parse the words back correctly.
 
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt as _;

@@ -1,9 +1,9 @@
-//! Where a node listens and where others are told to find it: what was said, and what follows.
+//! Derives a node's listen and advertised addresses from its settings.
 //!
-//! Other nodes have to reach a node wherever clients do. So unless told otherwise the peer port has
-//! the host of the client port, and nodes are told the host that clients are told.
+//! Other nodes must be able to reach a node wherever clients can. So by default the peer port uses the client port's
+//! host, and the advertised peer address uses the advertised client host.
 //!
-//! Nodes with a seed share their settings, so each derives its own from the list and its host name.
+//! Nodes with a seed share their settings, so each derives its addresses from the list of names and its host name.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -14,7 +14,7 @@ use super::config_file::ConfigFile;
 use crate::cluster::endpoints;
 use crate::output::{Code, Failure, Outcome};
 
-/// Settles the addresses of a node whose start and seed are settled.
+/// Resolves a node's addresses, once its start mode and seed are resolved.
 pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
     let (mut client, peer) =
         (args.client_addr.or(file.client_addr), args.peer_addr.or(file.peer_addr));
@@ -33,7 +33,7 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
         true => file.allow_host.as_deref().unwrap_or_default(),
         false => &args.allow_host,
     });
-    // An address that was given is the one that others are to use, if there can be only one.
+    // An explicit address is also the advertised one, unless it is a wildcard.
     let is_given = peer.is_some_and(|addr| !addr.ip().is_unspecified());
     if config.advertise_peer.is_none() && !is_given && config.peer_addr.port() != 0 {
         let host = config.advertise_client.as_ref().and_then(|client| client.rsplit_once(':'));
@@ -41,7 +41,7 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
     }
 }
 
-/// The one name that has this host, or else its first label.
+/// Finds the only name that matches this host name, or else the host name's first label.
 fn name_of<'a>(host: &str, names: &'a [String]) -> Option<&'a String> {
     [&[':'][..], &[':', '.']].into_iter().find_map(|ends| {
         let front = |text: &str| text.split(ends).next().map(str::to_ascii_lowercase);
@@ -50,7 +50,7 @@ fn name_of<'a>(host: &str, names: &'a [String]) -> Option<&'a String> {
     })
 }
 
-/// Where a node listens that is called by this name. The name is not looked up, because it may not resolve yet.
+/// The listen address for a node with this name. The name is not looked up, because it may not resolve yet.
 fn listener(name: &str) -> Option<SocketAddr> {
     let (host, port) = name.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;
@@ -62,7 +62,7 @@ fn listener(name: &str) -> Option<SocketAddr> {
     })
 }
 
-/// The setting that gives another one its host, unless that was given.
+/// Returns the setting from which `key` takes its host by default.
 pub(crate) fn followed(key: &str) -> Option<&'static str> {
     match key {
         "peer_addr" => Some("client_addr"),
@@ -71,14 +71,14 @@ pub(crate) fn followed(key: &str) -> Option<&'static str> {
     }
 }
 
-/// The peer port at the address of the client port, if that port is free there.
+/// Returns the peer port on the client port's address, unless the two ports would collide.
 fn beside(mut client: SocketAddr) -> Option<SocketAddr> {
     let is_free = client.port() != PEER_PORT;
     client.set_port(PEER_PORT);
     is_free.then_some(client)
 }
 
-/// Refuses a node that listens everywhere without saying where others find it.
+/// Refuses a node that listens on a wildcard address without advertising an address.
 pub(crate) fn check(config: &Config) -> Outcome<()> {
     let everywhere = [
         (config.client_addr, &config.advertise_client, "client"),
@@ -99,10 +99,10 @@ pub(crate) fn check(config: &Config) -> Outcome<()> {
 
 #[cfg(test)]
 mod tests {
-    //! Which address follows from which.
+    //! Tests of how addresses are derived.
     use super::*;
 
-    /// The peer address, and the one that others are told, of a node with these flags.
+    /// Returns the peer address and the advertised peer address of a node with these flags.
     fn peer(flags: &[(&str, &str)]) -> (String, Option<String>) {
         let mut args = ServeArgs::default();
         for (flag, value) in flags {
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(peer(&[("client", "[fd00::1]:9000")]), ("[fd00::1]:7481".into(), None));
         let given = [("client", "10.77.0.1:7480"), ("peer", "127.0.0.1:7491")];
         assert_eq!(peer(&given), ("127.0.0.1:7491".into(), None));
-        // Both ports cannot be one.
+        // The two ports must differ.
         assert_eq!(peer(&[("client", "10.77.0.1:7481")]), ("127.0.0.1:7481".into(), None));
     }
 
@@ -153,7 +153,7 @@ mod tests {
         let other_port =
             [("client", "0.0.0.0:7480"), ("advertise", "[fd00::1]:80"), ("peer", "[::]:9")];
         assert_eq!(peer(&other_port), ("[::]:9".into(), Some("[fd00::1]:9".to_owned())));
-        // A network of its own for the nodes.
+        // A separate network for the nodes.
         let own =
             [("client", "0.0.0.0:7480"), ("advertise", "n1.example:80"), ("peer", "10.0.0.1:9")];
         assert_eq!(peer(&own), ("10.0.0.1:9".into(), None));

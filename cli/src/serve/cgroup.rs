@@ -1,9 +1,9 @@
-//! The memory that a container or a systemd unit may use, and the quota that fits into it.
+//! Derives a state quota from the memory limit of a container or systemd unit.
 
 use std::fs;
 use std::path::Path;
 
-/// What a node needs beside its state, in bytes: code, buffers, and writes that wait for the disk.
+/// Memory that a node needs besides its state, in bytes: code, buffers, and writes waiting for the disk.
 const BESIDE_BYTES: u64 = 128 << 20;
 /// The smallest rows take seven times their size in memory.
 const BYTES_PER_STATE_BYTE: u64 = 8;

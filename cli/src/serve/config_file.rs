@@ -1,9 +1,8 @@
-//! The configuration file of `serve`: toml, the flags spelt with underscores, unknown keys refused.
+//! The configuration file of `serve`. It is TOML, and its keys are the flags spelt with underscores.
 //!
-//! A key that nobody knows is nearly always a mistyped one, and a setting that is silently not set
-//! is worse than a node that does not start; so it is an error that names the line and the key that
-//! was probably meant. Forming a cluster, and accepting a directory that has moved, are acts of the
-//! moment and stay on the command line.
+//! An unknown key is nearly always a typo, and a silently ignored setting is worse than a node that does not start. So
+//! an unknown key is an error that names the line and the key that was probably meant. Forming a cluster and accepting
+//! a moved directory are one-off actions, available only on the command line.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -17,10 +16,10 @@ use crate::files::Input;
 use crate::output::{Code, Failure, Outcome};
 use crate::words::nearest;
 
-/// The largest file, in bytes; the example with all its comments has 3 KiB.
+/// Maximum file size in bytes. The fully commented example has 3 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What a configuration file may hold; each key as the flag of that name.
+/// The contents of a configuration file. Each key corresponds to the flag of the same name.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ConfigFile {
@@ -47,7 +46,7 @@ pub(crate) struct ConfigFile {
 impl ConfigFile {
     /// The keys that it sets.
     pub(crate) fn keys(&self) -> BTreeSet<String> {
-        // toml has no value for what is absent, and leaves it out.
+        // TOML has no null, so unset keys are omitted.
         let set = toml::Table::try_from(self).expect("settings are strings, numbers and lists");
         set.keys().cloned().collect()
     }
@@ -95,7 +94,7 @@ fn first_line(message: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    //! What a file may hold, and what is said of one that holds something else.
+    //! Tests of valid files, and of the errors for invalid ones.
     use super::*;
 
     fn parse_it(text: &str) -> Outcome<ConfigFile> {

@@ -1,25 +1,26 @@
-//! The allocator of this program, and how a node gives memory back.
+//! The program's allocator, and how a node returns memory to the system.
 //!
-//! A large object goes through a node in small pieces, on many threads. The C library's allocator keeps
-//! what one thread has freed for that thread's part of the heap: a node whose buffers never took 30 MiB
-//! together grew by 100 MiB. jemalloc shares what is free, and a thread of its own returns pages to the
-//! system that nobody has used for a moment (jemalloc(3), `dirty_decay_ms`, `background_thread`). That thread looks
-//! ten times a second, and an upload frees tens of MiB in between. So buffers of 256 KiB and more go back at once;
-//! small writes need none (`oversize_threshold`, set in .cargo/config.toml, since it is read before the program runs).
+//! A large object passes through a node in small pieces, on many threads. The C library's allocator keeps freed memory
+//! in the freeing thread's arena: a node whose buffers never totalled 30 MiB grew by 100 MiB. jemalloc shares free
+//! memory, and its background thread returns unused pages to the system (jemalloc(3), `dirty_decay_ms`,
+//! `background_thread`).
+//!
+//! That thread runs ten times a second, and an upload frees tens of MiB in between. So buffers of 256 KiB or more,
+//! which small writes never need, are returned at once. This `oversize_threshold` is set in .cargo/config.toml, because
+//! it is read before the program runs.
 
 use tikv_jemalloc_ctl::{Access as _, AsName as _, Result, background_thread};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// How long freed pages stay for the next who wants some, in milliseconds. Without it (0) small writes of
-/// 256 clients cost the nodes about twice the processor time; with jemalloc's 10 seconds, all that an
-/// upload has used stays until it is over.
+/// How long freed pages are kept for reuse, in milliseconds. With 0, small writes from 256 clients cost the nodes about
+/// twice the CPU time. With jemalloc's default of 10 seconds, an upload keeps all its memory until it ends.
 const KEEP_MS: isize = 50;
-/// The part of the heap that is in use from the start, and those that are made for later threads.
+/// The decay settings of the initial arena, and of arenas created for later threads.
 const DECAYS: [&[u8]; 2] = [b"arena.0.dirty_decay_ms\0", b"arenas.dirty_decay_ms\0"];
 
-/// Lets freed memory go back to the system from now on, without anybody who allocates waiting for it.
+/// Starts returning freed memory to the system in the background, so that allocations do not wait for it.
 ///
 /// Call it once, before other threads are started.
 pub(crate) fn give_back() -> Result<()> {

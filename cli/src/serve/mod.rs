@@ -1,7 +1,7 @@
-//! `holdfast serve`: one node in the foreground.
+//! `holdfast serve`: runs one node in the foreground.
 //!
-//! Settings come from flags, then the environment, then the configuration file, then the default.
-//! SIGTERM and SIGINT stop the node in good order; a second one at once.
+//! Settings come from flags, then the environment, then the configuration file, then the defaults. SIGTERM or SIGINT
+//! stops the node gracefully, and a second signal stops it at once.
 
 pub(crate) mod addresses;
 mod args;
@@ -31,9 +31,9 @@ use config_file::ConfigFile;
 pub(crate) use args::ServeArgs;
 pub(crate) use settle::settle;
 
-/// How long threads that still block are waited for once the node has stopped.
+/// How long to wait for blocked threads after the node has stopped.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
-/// With fewer file descriptors a site of a few hundred clients comes near the limit of connections.
+/// With fewer file descriptors, a site with a few hundred clients approaches the connection limit.
 const DESCRIPTORS_FEW: u64 = 2048;
 
 /// Set by the first SIGTERM or SIGINT.
@@ -48,22 +48,23 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
     } else if args.insecure_network {
         access.protection = Protection::Insecure;
     }
-    // Not after `holdfast form`: the output of a service goes to a log.
+    // Print the join lines only with `--form`. After `holdfast form`, the node may be a service whose output goes to a
+    // log.
     if args.form {
         access.on_formed = Some(Box::new(move |admin, lines| {
             let (admin, lines) = (admin.to_owned(), lines.to_vec());
-            // Not on a thread of the runtime: stdout may be a full pipe.
+            // Use a separate thread, because stdout may be a full pipe.
             std::thread::spawn(move || print_first(&admin, &lines, output));
         }));
     }
     run_with(args, config_file::of(args.config.as_deref())?, access)
 }
 
-/// As [`run`], with the configuration file and the way into the cluster given.
+/// Like [`run`], with the configuration file and the means of admission given.
 pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -> Outcome<Exit> {
     become_node();
     if args.own_session {
-        // Fails only if we lead a session already, which is what we want.
+        // Fails only if this process already leads a session, which is the goal.
         let _leads = rustix::process::setsid();
     }
     access.new_admin = args.new_admin;
@@ -97,7 +98,7 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
         let stop = stop_signal()?;
         Outcome::Ok(holdfast_node::serve_with(config, access, Box::pin(stop)).await)
     });
-    // Whatever still blocks a thread must not hold up a supervisor.
+    // A blocked thread must not keep a supervisor waiting.
     runtime.shutdown_timeout(SHUTDOWN_WITHIN);
     match served? {
         Ok(()) => Ok(Exit::Done),
@@ -112,8 +113,7 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
     }
 }
 
-/// One thread for each processor but one, which is left to the threads that write to the disk. More only wake
-/// each other.
+/// One worker thread per core, less one core for the threads that write to disk. More threads would only add wake-ups.
 fn workers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     processors.saturating_sub(1).max(1)
@@ -129,15 +129,15 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// openraft reports an error for each append that arrives after it has stopped. The node itself logs failures of
-/// its disk.
+/// Whether an event is shutdown noise: openraft reports an error for each append that arrives after it has stopped. The
+/// node logs real disk failures itself.
 fn is_part_of_stopping(event: &Metadata<'_>) -> bool {
     IS_STOPPING.load(Ordering::Relaxed)
         && *event.level() == Level::ERROR
         && event.target().starts_with("openraft")
 }
 
-/// Ends with the first SIGTERM or SIGINT; the second one ends the process.
+/// Completes on the first SIGTERM or SIGINT. A second signal ends the process.
 fn stop_signal() -> Outcome<impl Future<Output = ()>> {
     let mut signals = StopSignals::listen()?;
     let (stop, stopped) = tokio::sync::oneshot::channel();
@@ -154,7 +154,7 @@ fn stop_signal() -> Outcome<impl Future<Output = ()>> {
     })
 }
 
-/// Says what to do with a cluster that has just been formed.
+/// Prints the next steps for a newly formed cluster.
 fn print_first(admin: &Path, lines: &[JoinLine], output: Output) {
     let commands: Vec<String> = lines.iter().map(shell::join).collect();
     let text = format!(

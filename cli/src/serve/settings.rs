@@ -1,9 +1,8 @@
-//! Every setting of a node that a configuration file can hold: the one list.
+//! The single list of all node settings that a configuration file can hold.
 //!
-//! What a setting means, and which flag and variable set it, stands in the definition of the command
-//! line; what it may be, in [`Config::validate`]. This list joins them to the settled value. The
-//! known keys of a file, `config show` and the example configuration follow from it, and tests hold
-//! it, the command line and the file to the same keys.
+//! The command-line definition gives each setting's meaning, flag and variable, and [`Config::validate`] checks its
+//! value. This list links them to the resolved value. The known file keys, `config show` and the example configuration
+//! are derived from it. Tests check that the list, the command line and the file have the same keys.
 
 use std::fmt::{Display, Write as _};
 
@@ -15,17 +14,17 @@ use super::args::ServeArgs;
 /// One setting.
 #[derive(Debug)]
 pub(crate) struct Setting {
-    /// As the file spells it; its flag has dashes instead of underscores.
+    /// The key in the file. Its flag has dashes instead of underscores.
     pub(crate) key: &'static str,
-    /// What it must be, beyond its type; empty if that is all.
+    /// Constraints on the value beyond its type, or empty.
     bound: &'static str,
     /// What the example file shows if there is no default.
     example: &'static str,
-    /// Its value as the file would have it; none if it is not set.
+    /// Its value in the file's syntax, or `None` if it is not set.
     pub(crate) value: fn(&Config) -> Option<String>,
 }
 
-/// All of them, in the order of the command line.
+/// All settings, in command-line order.
 pub(crate) const SETTINGS: &[Setting] = &[
     Setting::new("data_dir", |config| Some(quoted(config.data_dir.display())))
         .bound("one process at a time; ~ is the home directory")
@@ -91,20 +90,20 @@ impl Setting {
         Setting { example, ..self }
     }
 
-    /// Its flag, with help and variable, as `serve` has it.
+    /// Its flag in `serve`, with help text and environment variable.
     pub(crate) fn arg(&self) -> Option<Arg> {
         flags().get_arguments().find(|arg| arg.get_id() == self.key).cloned()
     }
 
-    /// The variable of the environment that sets it.
+    /// The environment variable that sets it.
     pub(crate) fn variable(&self) -> Option<String> {
         let arg = self.arg()?;
         arg.get_env().map(|name| name.to_string_lossy().into_owned())
     }
 }
 
-/// A commented configuration file with every setting: what it means, its unit, its default and what
-/// it must be. Nothing in it is set: each line shows the default, or an example if there is none.
+/// A commented configuration file that gives every setting's meaning, unit, default and constraints. Nothing in it is
+/// set. Each line shows the default, or an example if there is no default.
 pub(crate) fn example() -> String {
     let defaults = Config::new("");
     let mut text = "# Settings of a Holdfast node: holdfast serve --config FILE.\n\
@@ -153,13 +152,13 @@ fn quoted_list(texts: &[String]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    //! One list: the command line, the file and the example have the same settings.
+    //! Tests that the command line, the file and the example have the same settings.
 
     use super::*;
     use crate::serve::config_file::ConfigFile;
     use crate::serve::settle::settle;
 
-    /// Acts of the moment, and where the file itself is; they stay on the command line.
+    /// One-off actions and the file's own path, which exist only on the command line.
     const NOT_IN_FILE: &[&str] =
         &["config", "form", "secure", "insecure_network", "new_admin", "moved", "help", "output"];
 

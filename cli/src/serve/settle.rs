@@ -12,7 +12,7 @@ use crate::cluster::endpoints;
 use crate::files::{dirs, input};
 use crate::output::{Code, Failure, Outcome};
 
-/// The settings of the node, from wherever they come.
+/// Merges the node's settings from all sources.
 pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
     let data_dir = match args.data_dir.clone().or(file.data_dir.clone()) {
         Some(dir) => dir,

@@ -6,12 +6,12 @@ use std::str::FromStr;
 
 use super::node_name;
 
-/// A node: `n2`, `2`, or whoever leads.
+/// A node: `n2`, `2`, or the current leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeRef {
     /// The leader at the time of the call.
     Leader,
-    /// The node of that id.
+    /// The node with this id.
     Id(u64),
 }
 
@@ -64,7 +64,7 @@ impl fmt::Display for ObjectName {
 
 #[cfg(test)]
 mod tests {
-    //! How names are spelt, and what is refused.
+    //! Tests of valid and invalid names.
     use super::*;
 
     #[test]

@@ -1,6 +1,6 @@
 //! Suggests a correction for a mistyped name.
 
-/// The known name that is nearest to a mistyped one, if any is near.
+/// The known name closest to a mistyped one, if any is close.
 pub(crate) fn nearest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = (word.chars().count() / 3).max(1);
     names
@@ -10,8 +10,7 @@ pub(crate) fn nearest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> O
         .map(|(_, name)| name)
 }
 
-/// How many letters have to be inserted, deleted or replaced to make one word the other
-/// (Levenshtein 1966).
+/// The edit distance between two words (Levenshtein 1966).
 fn distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();

@@ -1,14 +1,14 @@
-//! Durations and times as people write and read them.
+//! Parses and formats durations and times.
 //!
-//! Read: a number and a unit, `500ms`, `10s`, `2m`, `1h`; a bare number is refused, because it reads
-//! as seconds to one and as milliseconds to the next. Written: `0.8 s`, `31 s`, `12 min`.
+//! Input is a number and a unit: `500ms`, `10s`, `2m`, `1h`. A bare number is refused, because it could mean seconds or
+//! milliseconds. Output looks like `0.8 s`, `31 s` or `12 min`.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-/// Parses a duration of the command line.
+/// Parses a duration from the command line.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -25,12 +25,12 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(ms))
 }
 
-/// A duration that was measured, to the millisecond.
+/// Formats a measured duration, to the millisecond.
 pub(crate) fn measured(duration: Duration) -> String {
     format!("{} ms", duration.as_millis())
 }
 
-/// A wall-clock time in the zone of whoever looks: the time today, with the date on other days.
+/// Formats a wall-clock time in the local time zone, with the date unless it is today.
 pub(crate) fn clock_time(unix_ms: u64) -> String {
     clock_time_at(unix_ms, Timestamp::now(), TimeZone::system())
 }
@@ -45,7 +45,7 @@ fn clock_time_at(unix_ms: u64, now: Timestamp, zone: TimeZone) -> String {
 
 #[cfg(test)]
 mod tests {
-    //! What is accepted as a duration, and how a time reads.
+    //! Tests of parsing durations and formatting times.
     use super::*;
 
     #[test]

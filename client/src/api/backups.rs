@@ -11,7 +11,7 @@ pub struct Backups {
     client: Client,
 }
 
-/// A backup file on its way from a node. Dropping it ends the backup.
+/// A backup file being streamed from a node. Dropping it cancels the backup.
 #[derive(Debug)]
 pub struct Backup(Parts<proto::TakeBackupResponse>);
 
@@ -19,7 +19,7 @@ pub struct Backup(Parts<proto::TakeBackupResponse>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupPart {
-    /// To be appended to the file.
+    /// The bytes to append to the file.
     pub data: Vec<u8>,
     /// How much of the state has arrived, before compression.
     pub done_bytes: u64,

@@ -1,11 +1,10 @@
 //! Change sources: each is owned by at most one live master.
 //!
-//! Every grant has a *token*, the revision that granted it, which rises with every grant and is
-//! never reused. A write that carries the token as its [`Fence`](crate::Fence) is refused once the claim has
-//! moved on.
+//! Every grant has a *token*: the revision that granted it. Tokens rise with every grant and are never reused. A write
+//! that carries the token as its [`Fence`](crate::Fence) is refused once the claim has moved.
 //!
-//! Change sources of one *group* belong to one master, all or none: what is said here of one of them
-//! happens to all, in one step and under one token.
+//! The change sources of one *group* have the same owner. They are granted and freed together, in one step and under
+//! one token.
 
 use std::time::Duration;
 
@@ -68,7 +67,7 @@ pub enum Awaited {
         /// Proof of the claim, for [`Fence`](crate::Fence) and [`ChangeSources::release`].
         token: u64,
     },
-    /// Another lease or master owns it; the lease waits in line.
+    /// Another lease or master owns it, and the lease is queued.
     Waiting {
         /// The number of leases ahead of this one.
         ahead: u64,
@@ -131,8 +130,8 @@ impl ChangeSources {
         Ok(self.read(change_source, false).await?.changesource.map(ChangeSource::from))
     }
 
-    /// Returns the live leases that wait in line for a change source or its group, in the order in which they
-    /// will get it; `None` if the node that answers is of a release that does not tell. Linearizable.
+    /// Returns the live leases queued for a change source or its group, in the order in which they will get it. Returns
+    /// `None` if the answering node's release does not report them. Linearizable.
     ///
     /// # Errors
     /// As for any read.
@@ -196,8 +195,8 @@ impl ChangeSources {
         Ok(self.client.write(request).await?.released)
     }
 
-    /// Claims a change source under a lease, or puts the lease in line for it. Repeating the call keeps the
-    /// place. Returns at once: a later grant appears in a watch. [`LeaseHolder::await_claim`] does both.
+    /// Claims a change source under a lease, or queues the lease for it. Repeating the call keeps the position in the
+    /// queue. Returns at once: a later grant appears in a watch. [`LeaseHolder::await_claim`] also waits for the grant.
     ///
     /// [`LeaseHolder::await_claim`]: crate::LeaseHolder::await_claim
     ///
@@ -233,8 +232,7 @@ impl ChangeSources {
         }
     }
 
-    /// Leaves the line; returns whether the lease was waiting. A claim that was granted in the meantime
-    /// stays.
+    /// Leaves the queue, and returns whether the lease was waiting. A claim granted in the meantime is kept.
     ///
     /// # Errors
     /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`.

@@ -1,8 +1,7 @@
-//! The cluster itself: what its nodes know, and who its members are.
+//! Cluster status and membership.
 //!
-//! Changes of membership have no session. They are made so that repeating them does no harm, and
-//! are sent again while their outcome is unknown; a refusal that follows a lost copy proves nothing
-//! and is reported as an unknown outcome.
+//! Membership changes use no session. They are idempotent, and are retried while their outcome is unknown. A refusal
+//! after a lost attempt proves nothing, so it is reported as an unknown outcome.
 
 use std::time::Duration;
 
@@ -102,7 +101,7 @@ pub struct Member {
 /// The members of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
-    /// Who answered; names cluster, term and leader.
+    /// The node that answered, with cluster, term and leader.
     pub header: Header,
     /// The members, by node id.
     pub members: Vec<Member>,
@@ -152,8 +151,8 @@ impl Cluster {
         Ok(NodeStatus::from(response))
     }
 
-    /// Asks the node at this address to judge the whole cluster, from reports that it gathers from the other
-    /// nodes. Needs no quorum. Asks once, like [`Cluster::status`].
+    /// Asks the node at this address for the health of the whole cluster, which it computes from the other nodes'
+    /// reports. Needs no quorum. Asks once, like [`Cluster::status`].
     ///
     /// # Errors
     /// [`Error::Unavailable`] with the reason why it did not answer; refused as `UNIMPLEMENTED` by a release
@@ -204,7 +203,7 @@ impl Cluster {
         self.client.administer(proto::RemoveMemberRequest { node_id }).await.map(drop)
     }
 
-    /// Moves leadership to this voter, or without one to the voter that is most up to date.
+    /// Transfers leadership to the given voter, or to the most up-to-date voter if `node_id` is `None`.
     ///
     /// # Errors
     /// As for any write.
@@ -280,7 +279,7 @@ impl From<proto::Member> for Member {
 numbered! {
     OpenSessionRequest {}
     OpenSessionResponse {}
-    // Whoever keeps or closes a session knows its cluster.
+    // Callers that keep or close a session already know its cluster.
     KeepSessionRequest {}
     KeepSessionResponse {}
     CloseSessionRequest {}

@@ -48,7 +48,7 @@ impl Numbered for proto::Fence {
     fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
         match self.lock.is_empty() {
             true => self.changesource_id.each(Sort::ChangeSource, each),
-            // A lock has no id that another cluster could not have.
+            // A lock's name could exist in any cluster, so check its token instead.
             false => self.token.each(Sort::Revision, each),
         }
     }

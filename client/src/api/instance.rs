@@ -1,20 +1,18 @@
-//! The secret of one running installation, by which the cluster tells a restart from a rival.
+//! The secret of a running installation, which lets the cluster distinguish a restart from a second instance.
 //!
-//! A master that restarts gets its name's lease at once, because it shows the secret of the lease
-//! that still runs; another installation with the same name has to wait. So two living programs
-//! must never hold the same secret, also not after somebody copied a directory or started a second
-//! program in it.
+//! A restarted master gets the lease for its name at once, because it presents the secret of the live lease. Another
+//! installation with the same name has to wait. So two running programs must never hold the same secret, even if a
+//! directory was copied or a second program was started in it.
 //!
-//! The secret file records where it was made: machine id, device and inode. Its user holds an
-//! exclusive lock (`flock(2)`) on it for life. A file that is locked by another, or that finds
-//! itself somewhere else than it was made, gives a new secret.
+//! The secret file records where it was created: machine id, device and inode. The program holds an exclusive lock
+//! (`flock(2)`) on the file while it runs. If the file is locked by another program, or is not where it was created,
+//! the program gets a new secret.
 //!
-//! The file is text, for people who wonder what it is: magic and version, five fields, and a
-//! checksum over what comes before it. It is never changed in place: a new one is written aside,
-//! locked, synced and renamed over the old one.
+//! The file is human-readable text: magic and version, five fields, and a checksum of the preceding content. It is
+//! never changed in place. A temporary file is written, locked, synced and renamed over it.
 //!
-//! It does not notice two machines that share machine id, device number and inode number, as a
-//! virtual machine and its running clone do: give a clone its own `/etc/machine-id`.
+//! Two machines with the same machine id, device number and inode number cannot be told apart. This happens with a
+//! virtual machine and its running clone, so give a clone its own `/etc/machine-id`.
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -27,9 +25,9 @@ use rustix::fs::{FlockOperation, flock};
 
 /// Length of a secret, in bytes.
 const SECRET_BYTES: usize = 32;
-/// Longest file that is read, in bytes; a sound one has about 250.
+/// Maximum file size to read, in bytes. A valid file has about 250.
 const FILE_BYTES_MAX: u64 = 4096;
-/// How often a file that is replaced under our hands is looked at again.
+/// How many times to reopen a file that other programs keep replacing.
 const TRIES_MAX: u32 = 16;
 const MAGIC: &str = "holdfast-instance 1";
 
@@ -126,7 +124,7 @@ impl Instance {
                 return Ok(Instance { origin: Origin::Unlocked, ..Instance::random() });
             }
             let place = Place::of(&file, machine).map_err(|e| failed("look at", path, e))?;
-            // Whoever had the lock before may have put another file in this one's place.
+            // The previous lock holder may have replaced the file.
             if !place.is_at(path) {
                 continue;
             }
@@ -150,13 +148,13 @@ impl Instance {
 }
 
 impl fmt::Debug for Instance {
-    /// Leaves the secret out.
+    /// Omits the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Instance").field("origin", &self.origin).finish_non_exhaustive()
     }
 }
 
-/// Where a file is; differs from any copy of it.
+/// The identity of a file, which differs for any copy of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
     machine: String,
@@ -200,7 +198,7 @@ fn format(place: &Place, secret: &[u8; SECRET_BYTES]) -> String {
     format!("{body}crc32 {checksum:08x}\n")
 }
 
-/// None if the text is not exactly what [`format`] makes.
+/// Returns `None` unless the text is exactly what [`format`] produces.
 fn parse(text: &str) -> Option<Found> {
     let mut lines = text.lines();
     if lines.next()? != MAGIC {
@@ -224,7 +222,7 @@ fn parse(text: &str) -> Option<Found> {
 }
 
 fn open(path: &Path) -> Result<File, InstanceError> {
-    // It may be replaced, which must never happen to a device or a pipe.
+    // The file may get replaced, which must never happen to a device or a pipe.
     if path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(failed("open", path, std::io::Error::other("it is not a regular file")));
     }
@@ -240,7 +238,7 @@ fn open(path: &Path) -> Result<File, InstanceError> {
 
 /// Puts a new file at `path` and returns it, locked.
 fn replace(path: &Path, machine: &str, secret: &[u8; 32]) -> Result<File, InstanceError> {
-    // A link stays, and the file that it names is replaced.
+    // Keep a symlink, and replace its target.
     let path = &path.canonicalize().map_err(|e| failed("write", path, e))?;
     let mut aside = path.as_os_str().to_owned();
     aside.push(format!(".new-{:016x}", rand::random::<u64>()));
@@ -251,7 +249,7 @@ fn replace(path: &Path, machine: &str, secret: &[u8; 32]) -> Result<File, Instan
         Ok(file)
     });
     written.map_err(|e| {
-        // What is left behind does no harm, and the first error is the one to tell.
+        // A leftover file is harmless, and the first error is the one to report.
         let _ = std::fs::remove_file(&aside);
         failed("write", path, e)
     })
@@ -275,8 +273,8 @@ fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Identifies this machine. Without a machine id (see `machine-id(5)`) this boot has to do, and
-/// without that this very moment: a secret that cannot be placed is never used again.
+/// Identifies this machine. Without a machine id (see `machine-id(5)`), falls back to an id for this boot, and then to
+/// a one-off value. A secret that cannot be tied to a machine is thus never reused.
 fn machine_id() -> String {
     ["/etc/machine-id", "/proc/sys/kernel/random/boot_id"]
         .iter()
@@ -292,7 +290,7 @@ fn failed(act: &'static str, path: &Path, source: io::Error) -> InstanceError {
 
 #[cfg(test)]
 mod tests {
-    //! Two living programs never hold the same secret.
+    //! Tests that two running programs never hold the same secret.
 
     use super::*;
 
@@ -349,7 +347,7 @@ mod tests {
         let second = Instance::from_file(&copy)?;
         assert_eq!(second.origin(), Origin::Copied);
         assert_ne!(secret(&first), secret(&second));
-        // From then on the copy is an installation of its own.
+        // From then on the copy is a separate installation.
         let own = secret(&second);
         drop(second);
         let third = Instance::from_file(&copy)?;

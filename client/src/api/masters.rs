@@ -1,7 +1,7 @@
-//! Masters and the calls on their leases, one by one.
+//! Masters, and low-level calls on their leases.
 //!
-//! A master that wants to own change sources needs its lease renewed in time and must stop when it
-//! is lost; [`LeaseHolder`](crate::LeaseHolder) sees to both, and these calls are what it is made of.
+//! A master that owns change sources must renew its lease in time, and must stop when the lease is lost.
+//! [`LeaseHolder`](crate::LeaseHolder) handles both, using these calls.
 
 use std::time::Duration;
 
@@ -207,8 +207,8 @@ impl Masters {
         self.renew(lease, false).await
     }
 
-    /// Renews this lease for its grace only, even if it had longer to run. A holder does this while its
-    /// lease is attached to no node, so that no node would notice its death.
+    /// Renews this lease for its grace period only, even if that shortens it. A holder does this while its lease is not
+    /// attached to a node, because no node would notice the holder's death.
     ///
     /// # Errors
     /// As [`Masters::keep_alive`]; refused as `NO_GRACE` if the lease has no grace.

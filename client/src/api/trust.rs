@@ -64,7 +64,7 @@ impl Trust {
             .map(drop)
     }
 
-    /// Gives a credential a further token, which shares its sessions and leases.
+    /// Gives a credential an additional token, which shares its sessions and leases.
     ///
     /// # Errors
     /// As for any write; refused as `UNKNOWN_CREDENTIAL`, `MEMBER_AWAY` or `UPGRADE_PENDING`.
@@ -84,7 +84,7 @@ impl Trust {
             .map(drop)
     }
 
-    /// Lets one node join with this line, for at most an hour.
+    /// Lets one node join with this join line, for at most an hour.
     ///
     /// # Errors
     /// As for any write.
@@ -111,7 +111,7 @@ impl Trust {
         self.client.administer(proto::SecureRequest { authority, token_hash }).await.map(drop)
     }
 
-    /// Replaces the CA, and the token of every credential with that of its new file.
+    /// Replaces the CA, and replaces each credential's token with the one in its new file.
     ///
     /// # Errors
     /// As for any write. The nodes close this client's connections, possibly before they answer.
@@ -142,7 +142,7 @@ impl Trust {
         self.client.read(proto::GetSeedRequest {}).await
     }
 
-    /// Replaces the secret of the seed if one is given, admits names, and takes names out.
+    /// Adds and removes admitted names, and replaces the seed's secret if one is given.
     ///
     /// # Errors
     /// As for any write; refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.

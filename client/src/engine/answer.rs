@@ -1,9 +1,9 @@
-//! What one node answered to one attempt: the inverse of the node's map from refusals to gRPC statuses.
+//! One node's answer to one attempt: the inverse of the node's map from refusals to gRPC statuses.
 //!
 //! Invariants:
-//! - Only a status that carries Holdfast's own `ErrorInfo` with `applied = no` is a definite answer
-//!   (or `UNIMPLEMENTED`, with which a server says that it has no such method). Anything else,
-//!   broken connections first of all, leaves the outcome of that copy unknown.
+//! - A status is a definite answer only if it carries Holdfast's `ErrorInfo` with `applied = no`, or is `UNIMPLEMENTED`
+//!   (the server has no such method). Any other failure, such as a broken connection, leaves the outcome of the attempt
+//!   unknown.
 //! - Nothing is guessed from message texts.
 
 use std::collections::BTreeMap;
@@ -15,23 +15,23 @@ use crate::ground::{Error, Header, is_lost_session};
 
 /// The `domain` of every `ErrorInfo` that a Holdfast node attaches.
 const DOMAIN: &str = "holdfast";
-/// What is reported of an endpoint that has a copy of the call and says nothing.
+/// The message recorded for an endpoint that has not answered an attempt.
 pub(crate) const SILENCE: &str = "no answer";
 
-/// What one node said about one copy of a call that it did not carry out.
+/// The outcome of one unsuccessful attempt at one node.
 #[derive(Debug)]
 pub(crate) enum Answer {
-    /// Refused: this copy changed nothing.
+    /// The node refused the attempt, which changed nothing.
     Refused(Refusal),
-    /// The node cannot carry calls out at present; this copy changed nothing.
+    /// The node cannot execute calls right now. The attempt changed nothing.
     Elsewhere { reason: String, message: String, header: Option<Box<Header>> },
-    /// Nobody knows what became of this copy. `reason` is none if the node did not answer.
+    /// The attempt's outcome is unknown. `reason` is `None` if the node did not answer.
     Unknown { reason: Option<String>, message: String, header: Option<Box<Header>> },
-    /// This copy never left: there was no connection.
+    /// The attempt was never sent, because there was no connection.
     NotSent { message: String },
 }
 
-/// A refusal as it came, and what it says about other copies of the same write.
+/// A refusal as received, and what it implies for other attempts of the same write.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) reach: Reach,
@@ -42,17 +42,17 @@ pub(crate) struct Refusal {
     pub(crate) header: Option<Box<Header>>,
 }
 
-/// How far a refusal reaches, as the node says.
+/// Which attempts a refusal applies to, as reported by the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// Follows from the request alone: every copy of it is refused.
+    /// The refusal depends only on the request, so every attempt is refused.
     Request,
-    /// Decided when the write was applied and remembered under its seq, if it went through the log,
-    /// as every resent copy does: every copy gets the same answer.
+    /// The refusal was decided on apply. If the attempt went through the log, as every resent attempt does, the refusal
+    /// is stored under its seq and every attempt gets the same answer.
     Outcome,
-    /// The session or the seq is gone from the cluster's memory: no copy will be answered again.
+    /// The cluster has forgotten the session or the seq, so no attempt will be answered again.
     Forgotten,
-    /// About this copy alone: another one may fare differently.
+    /// The refusal applies only to this attempt. Another may have a different outcome.
     Copy,
 }
 
@@ -64,7 +64,7 @@ impl Refusal {
 }
 
 impl Answer {
-    /// Reads a status, from whoever made it: a node, or the transport on this side.
+    /// Parses a status from a node or from the local transport.
     pub(crate) fn from_status(status: &Status) -> Answer {
         if is_connect_error(status) {
             return Answer::NotSent { message: deepest_cause(status) };
@@ -105,8 +105,8 @@ impl Answer {
         }
     }
 
-    /// What the answer is worth if it came from a node of another cluster: nothing was done in ours
-    /// if that node did nothing.
+    /// Reinterprets an answer from a node of another cluster. If that node did nothing, nothing changed in the client's
+    /// cluster either.
     pub(crate) fn in_foreign_cluster(self, message: String) -> Answer {
         let reason = "FOREIGN_CLUSTER".to_owned();
         match self {
@@ -144,13 +144,13 @@ impl Answer {
                 header: None,
             });
         }
-        // With these either side says that the time was up.
+        // Client and server report a timeout with these codes.
         let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
         Answer::unknown(if is_late { SILENCE.to_owned() } else { deepest_cause(status) })
     }
 }
 
-/// The reach that is safe to assume for a node of an older release, which names none.
+/// The reach that is safe to assume for a node of an older release, which does not report one.
 fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     match (reason, code) {
         ("OVERLOADED" | "OTHER_CLUSTER", _) | (_, Code::Unavailable) => "node",
@@ -160,16 +160,14 @@ fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     }
 }
 
-/// Whether a call needs a new connection: this one has failed, or was made with a credential file that may have
-/// been replaced since.
+/// Whether a call needs a new connection, because this one failed or its credential file may have been replaced.
 pub(crate) fn spoils_connection(status: &Status) -> bool {
     status.code() == Code::Unauthenticated
         || (has_source::<tonic::transport::Error>(status)
             && !has_source::<tonic::TimeoutExpired>(status))
 }
 
-/// tonic wraps in `ConnectError` only what happens before a connection exists, so the request that
-/// waited for it was not written anywhere.
+/// tonic uses `ConnectError` only for failures before a connection exists, so the request was never sent.
 fn is_connect_error(status: &Status) -> bool {
     has_source::<tonic::ConnectError>(status)
 }
@@ -185,7 +183,7 @@ fn has_source<E: std::error::Error + 'static>(status: &Status) -> bool {
     false
 }
 
-/// The innermost message of a chain of errors, which is the one that says what happened.
+/// Returns the innermost message of an error chain, which names the root cause.
 pub(crate) fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
@@ -218,7 +216,7 @@ fn header_from(info: &ErrorInfo) -> Header {
 
 #[cfg(test)]
 mod tests {
-    //! Statuses as nodes make them, read back.
+    //! Tests that parse the statuses that nodes produce.
 
     use std::collections::HashMap;
 

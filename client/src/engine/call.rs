@@ -1,23 +1,21 @@
-//! The engine: brings one call to an answer, on whichever node, by its deadline.
+//! Sends one call until some node answers it, or its deadline passes.
 //!
-//! One call is sent as one or more *copies*. A copy goes to one endpoint and ends with an answer,
-//! or is lost (the connection broke, or the node itself does not know). When a copy has not been
-//! answered for a while another one goes to another endpoint beside it, so that a node that hangs
-//! does not cost the deadline (`hedge`). A node without a leader holds a call until there is one,
-//! so a copy that is not answered at once is nothing unusual.
+//! A call is sent as one or more *attempts*. An attempt goes to one endpoint. It ends with an answer, or is lost: the
+//! connection broke, or the node does not know the outcome. If an attempt is slow, another one goes to another endpoint
+//! in parallel, so that a hung node does not use up the deadline (`hedge`). Slow attempts are normal, because a node
+//! without a leader holds a call until there is one.
 //!
 //! Invariants:
-//! - All copies of a write carry the same seq, and only the first is not marked as resent.
-//! - The answer to an unmarked copy may have come without a log entry, and then it says nothing
-//!   about marked ones: one of them that arrives later would still be carried out. It is the call's
-//!   result only if no other copy can be on its way; else a marked copy has to be answered.
-//! - *Definitely not applied* is reported only if every copy that was handed to a connection got a
-//!   definite answer, or if the refusal of one holds for all of them (`answer::Reach`). A copy counts as
-//!   sent from the moment it is handed over, whether or not a byte of it left.
-//! - Nothing is sent after the deadline, nor after a refusal while copies are still in the air. Shortly
-//!   before the deadline, a write is sent only if a copy of it was lost.
-//! - A call that belongs to one cluster ends when the client changes over to another one: refused as
-//!   `OTHER_CLUSTER` if it certainly changed nothing, else with an unknown outcome.
+//! - All attempts of a write carry the same seq. All but the first are marked as resent.
+//! - The leader may answer an unmarked attempt without a log entry, and would then still apply a marked attempt that
+//!   arrives later. So that answer is the result only if no other attempt can be in flight. Otherwise the call waits
+//!   for the answer to a marked attempt.
+//! - *Definitely not applied* is reported only if every attempt got a definite answer, or if one refusal holds for all
+//!   attempts (`answer::Reach`). An attempt counts as sent once it is handed to a connection, even if no byte has left.
+//! - Nothing is sent after the deadline, or after a refusal while attempts are in flight. Shortly before the deadline,
+//!   a write is sent again only if an attempt was lost.
+//! - A call that is bound to one cluster ends when the client switches to another one. It is refused as `OTHER_CLUSTER`
+//!   if it certainly changed nothing; otherwise its outcome is unknown.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,31 +36,30 @@ use super::retry::backoff;
 use super::rpc::{self, Call};
 use crate::ground::{Deadline, Error};
 
-/// Longest request that may get an early copy, in bytes. Longer ones take their time on a slow link.
+/// Largest request that may be hedged early, in bytes. Larger ones take long to send on a slow link.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// In how much of a first run's time nodes may carry copies out. They hold a copy until nearly the end
-/// of that while there is no leader, and the rest is for their word that it was not carried out: too
-/// late, that leaves the outcome unknown.
+/// Fraction of a first run's time in which nodes may execute an attempt. A node without a leader holds the attempt for
+/// almost that long. The remaining time lets its "not applied" answer arrive, without which the outcome would be
+/// unknown.
 const FIRST_SHARE: f64 = 0.8;
-/// The end of a run in which a node's no to a copy might not come back any more, which would turn
-/// *definitely not applied* into *unknown*: this share of the run, and at most `CLOSING_MAX`.
+/// Fraction at the end of a run, capped at `CLOSING_MAX`, in which a node's rejection might arrive too late. An attempt
+/// sent then could turn *definitely not applied* into *unknown*.
 const CLOSING_SHARE: f64 = 0.1;
 const CLOSING_MAX: Duration = Duration::from_millis(100);
 
-/// What came before a run that brings a call to an answer, and whether others may follow.
+/// A call may take several runs of the retry loop. This says which run is being made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Run {
-    /// The only one: it does all it can by its deadline.
+    /// The only run. It keeps trying until its deadline.
     Only,
-    /// The first of several, and a short one: it does not send copies beside each other, since a later run
-    /// can do that in peace, and waits longer than nodes hold them.
+    /// A short first run. It leaves hedging to later runs, and waits longer than nodes hold an attempt.
     First,
-    /// Copies of an earlier run may be on their way, or may have been carried out.
+    /// A later run. Attempts of an earlier run may be in flight or may have been executed.
     Further,
 }
 
-/// Sends `request` until it is answered or the deadline passes. `cluster` is the only one that it may go
-/// to; none: whichever the client talks to.
+/// Sends `request` until it is answered or the deadline passes. The request goes only to `cluster`, or to the client's
+/// current cluster if that is `None`.
 pub(crate) async fn run<C: Call>(
     pool: &Pool,
     kind: Kind,
@@ -72,16 +69,16 @@ pub(crate) async fn run<C: Call>(
 ) -> Result<C::Response, Error> {
     let started = Instant::now();
     let result = run_again(pool, kind, Run::Only, cluster, deadline, request, |_, _| {}).await;
-    // Of writes and changes it is known before they are sent.
+    // Writes and admin calls make this check before they are sent.
     if kind == Kind::Read && matches!(result, Ok(_) | Err(Error::Refused { .. })) {
         pool.check_one_cluster(started.elapsed()).await?;
     }
     result
 }
 
-/// As [`run`], for a call that may take several runs. What was said of earlier ones counts as one copy that
-/// was lost, so that all copies are marked as resent and none is reported as definitely not applied.
-/// `stamp(attempt, resent)` completes each copy when it is sent.
+/// Like [`run`], for a call that may take several runs. Earlier runs count as one lost attempt, so all attempts are
+/// marked as resent, and the call is never reported as definitely not applied. `stamp(attempt, resent)` completes each
+/// attempt when it is sent.
 pub(crate) async fn run_again<C: Call>(
     pool: &Pool,
     kind: Kind,
@@ -114,7 +111,7 @@ pub(crate) async fn run_again<C: Call>(
         return Err(progress.give_up());
     }
     loop {
-        // Other calls may have found out that the client's cluster is another one now.
+        // Another call may have switched the client to a different cluster.
         if let Some(result) = progress.verdict() {
             return result;
         }
@@ -158,7 +155,7 @@ pub(crate) async fn run_again<C: Call>(
     }
 }
 
-/// Sends `request` to this one endpoint, once, whichever cluster it belongs to.
+/// Sends `request` once to this endpoint, regardless of its cluster.
 pub(crate) async fn run_at<C: Call>(
     pool: &Pool,
     endpoint: Arc<Endpoint>,
@@ -186,7 +183,7 @@ pub(crate) async fn run_at<C: Call>(
     }
 }
 
-/// The calls whose latency says how long this one should take; `None` if its size or its work decides.
+/// Returns the call's latency class, or `None` if its latency depends on its size or its work.
 fn class<C: Call>(kind: Kind, request: &C) -> Option<Class> {
     let class = match kind {
         Kind::Read => Class::Read,
@@ -224,7 +221,7 @@ async fn transmit<C: Call>(
     Flight { endpoint, was_sent: true, was_resent, result }
 }
 
-/// One pass over the endpoints, each of which gets one copy.
+/// One pass over the endpoints, with one attempt for each.
 #[derive(Default)]
 struct Round {
     tried: BTreeSet<Arc<str>>,
@@ -233,8 +230,8 @@ struct Round {
 }
 
 impl Round {
-    /// The next endpoint that has not had a copy in this round and has none in the air. The order
-    /// is looked at afresh each time, so that a hint is followed at once.
+    /// Returns the next endpoint that was not tried in this round and has no attempt in flight. The order is recomputed
+    /// each time, so that a leader hint takes effect at once.
     fn next(&mut self, pool: &Pool) -> Option<Arc<Endpoint>> {
         let endpoint = pool.in_order().into_iter().find(|endpoint| {
             let address = endpoint.address();

@@ -3,8 +3,7 @@
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::interceptor::{InterceptedService, Interceptor};
 
-/// Largest response that is taken in, in bytes: 256 values of 1 MiB, the most that one read can
-/// return, with room for their names.
+/// Maximum response size in bytes. It fits the largest read: 256 values of 1 MiB, plus their names.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 260 << 20;
 
 /// A connection whose calls carry the client's token, if it has one.

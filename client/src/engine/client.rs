@@ -1,4 +1,4 @@
-//! The client: what its facades share, and how a call goes through it.
+//! The client: the state shared by its APIs, and the paths for reads and writes.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -17,23 +17,22 @@ use super::rpc::{Call, Write};
 use super::session::{Session, Sessions};
 use crate::ground::{BootTime, ClientConfig, Deadline, Error, locked};
 
-/// Most spare sessions. Each new lease takes one, so a few are enough for many tasks.
+/// Maximum number of spare sessions. Each new lease takes one, so a few are enough for many tasks.
 const SPARES_MAX: usize = 16;
 
-/// A client of one cluster. Clones share connections and session; cloning is cheap.
+/// A client of one cluster. Clones are cheap, and share connections and the session.
 ///
-/// Nothing connects before the first call. All calls need a tokio runtime, and a client stays with
-/// the runtime of its first call.
+/// The client does not connect until the first call. All calls need a tokio runtime, and a client is bound to the
+/// runtime of its first call.
 ///
 /// # Calls
 ///
-/// Every call is tried on all endpoints, the leader first, until a node answers or the time-out passes.
-/// Reads are linearizable unless their name says `local`. A write is applied at most once, even if it was
-/// sent several times.
+/// Every call is tried on all endpoints, the leader first, until a node answers or the time-out passes. Reads are
+/// linearizable unless their name says `local`. A write is applied at most once, even if it was sent several times.
 ///
-/// Dropping the future of a write cancels it: nothing more is sent, and the outcome is unknown if something
-/// was already sent. A copy still in flight may be applied until a later write, started while no other
-/// write was pending, has been answered. After that the cluster refuses the copy as stale.
+/// Dropping the future of a write cancels it. Nothing more is sent, and the outcome is unknown if the write was already
+/// sent. A request still in flight may be applied until the cluster answers a later write that began with no other
+/// write pending. After that, the cluster refuses the request as stale.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -48,7 +47,7 @@ struct Shared {
     sessions: Sessions,
     /// Orders the transactions of this client and its clones.
     queue: Arc<KeyQueue>,
-    /// The sessions of closed leases, for the next ones. A std lock: held for a push or a pop.
+    /// Sessions of closed leases, kept for reuse. A std lock, held only for a push or a pop.
     spares: Mutex<Vec<Arc<Session>>>,
     /// Each task that frees a lock holds a receiver.
     closing: watch::Sender<()>,
@@ -116,7 +115,7 @@ impl Client {
         Client { reads_locally: true, ..self.clone() }
     }
 
-    /// The same client with a session that it shares with nobody but its clones.
+    /// Returns the same client with a separate session, shared only with its clones.
     pub(crate) fn with_own_session(&self) -> Client {
         let pool = self.shared.pool.clone();
         let spare = locked(&self.shared.spares).pop();
@@ -124,7 +123,7 @@ impl Client {
         Client { shared: Shared::new(pool, sessions, self.shared.queue.clone()), ..self.clone() }
     }
 
-    /// Takes the session from a client of [`Client::with_own_session`], unless there are enough spare ones.
+    /// Keeps the session of a client from [`Client::with_own_session`] as a spare, unless there are enough.
     pub(crate) fn keep_session_of(&self, own: &Client) {
         let mut spares = locked(&self.shared.spares);
         if spares.len() < SPARES_MAX {
@@ -137,12 +136,12 @@ impl Client {
         self.shared.closing.subscribe()
     }
 
-    /// When this was first called.
+    /// Returns the time of the first call to this method.
     pub(crate) fn exit_began(&self) -> BootTime {
         *self.shared.exit_began.get_or_init(BootTime::now)
     }
 
-    /// A client for another runtime, which takes over the session and talks to this cluster only.
+    /// Returns a client for another runtime. It takes over the session and talks only to `cluster`.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Client {
         let pool = Arc::new(self.shared.pool.reconnected(cluster));
         let sessions = Sessions::new(pool.config().session_idle, self.shared.sessions.take());
@@ -175,7 +174,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] if no node answered: the sessions then expire by themselves.
     pub async fn close(&self) -> Result<(), Error> {
-        // Other tasks may go on dropping locks. One that is not freed here is free when its ttl has passed.
+        // Other tasks may keep dropping locks. A lock that is not freed here expires after its TTL.
         let _ = tokio::time::timeout(self.call_timeout, self.shared.closing.closed()).await;
         let mut sessions = std::mem::take(&mut *locked(&self.shared.spares));
         sessions.extend(self.shared.sessions.take());
@@ -191,17 +190,17 @@ impl Client {
         }
     }
 
-    /// How fresh the reads of this client are.
+    /// The read consistency of this client.
     pub(crate) fn read_options(&self) -> Option<proto::ReadOptions> {
         self.reads_locally.then_some(proto::ReadOptions { local: true })
     }
 
-    /// Makes a call that may be repeated at will.
+    /// Makes a call that is safe to repeat.
     pub(crate) async fn read<C: Call>(&self, request: C) -> Result<C::Response, Error> {
         self.read_by(Deadline::after(self.call_timeout), request).await
     }
 
-    /// As [`Client::read`], with a deadline of its own.
+    /// Like [`Client::read`], with an explicit deadline.
     pub(crate) async fn read_by<C: Call>(
         &self,
         deadline: Deadline,
@@ -211,15 +210,15 @@ impl Client {
         call::run(&self.shared.pool, Kind::Read, cluster, deadline, &request).await
     }
 
-    /// Makes a change of the cluster itself, which has no session.
+    /// Makes an admin call, which changes the cluster itself and uses no session.
     pub(crate) async fn administer<C: Call>(&self, request: C) -> Result<C::Response, Error> {
         if !self.shared.pool.is_of_one_cluster() {
-            // Any answer makes sure of that.
+            // Any answered read performs that check.
             let read = Some(proto::ReadOptions { local: true });
             match self.read(proto::ListMembersRequest { read }).await {
                 Err(error) if error.reason() == Some("TWO_CLUSTERS") => return Err(error),
                 Err(error @ Error::Unavailable { .. }) => return Err(error.before_sending()),
-                // Whoever answers can be asked for the change.
+                // Send the change anyway, to any node that answers.
                 Ok(_) | Err(_) => {}
             }
         }
@@ -260,7 +259,7 @@ impl Client {
         self.shared.pool.clone()
     }
 
-    /// Opens the session if there is none, so that the next write need not wait for that.
+    /// Opens the session if needed, so that the next write does not have to.
     pub(crate) async fn open_session(&self) -> Result<(), Error> {
         self.session(Deadline::after(self.call_timeout)).await.map(drop)
     }
@@ -268,7 +267,7 @@ impl Client {
     /// Makes a write, exactly once.
     pub(crate) async fn write<W: Write>(&self, request: W) -> Result<W::Response, Error> {
         let deadline = Deadline::after(self.call_timeout);
-        // Dropped with this future, or with an unknown outcome, which gives the seq up.
+        // The seq is abandoned if this future is dropped or the outcome is unknown.
         let mut pending = Pending::begin(self, request, deadline).await?;
         match pending.send(Run::Only, deadline).await {
             Sent::Decided(result) => result,
@@ -276,12 +275,12 @@ impl Client {
         }
     }
 
-    /// A session that outlives any write that begins now.
+    /// Returns a session that will outlive any write that begins now.
     pub(crate) async fn session(&self, deadline: Deadline) -> Result<Arc<Session>, Error> {
         self.shared.sessions.current(&self.shared.pool, deadline).await
     }
 
-    /// No further write begins in this session; those that have go on.
+    /// Stops using this session for new writes. Pending writes continue.
     pub(crate) fn leave_session(&self, session: &Arc<Session>) {
         self.shared.sessions.leave(session);
     }

@@ -1,6 +1,6 @@
-//! The credential of a client, and connections that use it.
+//! A client's credential, and the connections that use it.
 //!
-//! Invariant: the token is sent only over TLS, to a node that has proved the CA of the same file.
+//! Invariant: the token is sent only over TLS, to a node verified against the CA in the same file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ impl Credential {
     /// Reads a credential file.
     ///
     /// # Errors
-    /// If it cannot be read or is no credential file. The message names the file.
+    /// If the file cannot be read or is not a credential file. The message names the file.
     pub fn read(path: impl AsRef<Path>) -> io::Result<Credential> {
         let first = Arc::new(CredentialFile::read(path.as_ref())?);
         Ok(Credential { path: Arc::new(std::path::absolute(path)?), first })
@@ -44,7 +44,7 @@ impl Credential {
             .transpose()
     }
 
-    /// Where the file is, absolute.
+    /// The absolute path of the file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -56,7 +56,7 @@ impl Credential {
         &self.first
     }
 
-    /// Makes one connection. When it breaks, the channel ends, and the next one reads the file again.
+    /// Opens one connection. The channel does not reconnect: the next channel reads the file again.
     pub(crate) async fn connect(&self, address: &str, target: &Endpoint) -> io::Result<Channel> {
         // A pipe can be read only once, and a file may be missing while it is replaced.
         let file = match self.path.is_file() {

@@ -1,8 +1,8 @@
-//! One address of the cluster: its connection, and how it has been behaving.
+//! One node address, with its connection and its recent health.
 //!
-//! The connection is made as a step of its own, before a request is handed over: what fails there
-//! was never sent. Everybody who needs the connection waits for the same attempt. A connection that
-//! broke is forgotten, and the next call makes a new one.
+//! Connecting is a separate step before a request is handed over, so a failure to connect means that the request was
+//! never sent. Concurrent callers share one connection attempt. A broken connection is discarded, and the next call
+//! opens a new one.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -22,23 +22,22 @@ use super::credential::Credential;
 use super::pipeline::Pipeline;
 use crate::ground::{CALL_TIMEOUT_MAX, ClientConfig, locked};
 
-/// How long an endpoint is passed over after its first failure; doubles with each further one.
+/// How long an endpoint is avoided after its first failure. Doubles with each further failure.
 const AVOID_FIRST: Duration = Duration::from_secs(1);
-/// Longest time that an endpoint is passed over, so that a node that comes back is used again soon.
+/// Longest time for which an endpoint is avoided, so that a recovered node is used again soon.
 const AVOID_MAX: Duration = Duration::from_secs(10);
 
-/// How much of one response may be on its way, in bytes: a page of values, the largest of which are
-/// 1 MiB, without waiting for a window update.
+/// Flow-control window of a stream, in bytes. It fits a page of values, each up to 1 MiB, without a window update.
 const STREAM_WINDOW_BYTES: u32 = 3 << 19;
-/// The largest window of a connection (RFC 9113, section 6.9.1). Unread bytes count against it, so it has room
-/// for 1,024 watches and 256 other streams that nobody reads, and for the other answers beside them.
+/// The largest possible connection window (RFC 9113, section 6.9.1). Unread bytes count against it. It fits 1,024
+/// unread watches and 256 other unread streams, and still leaves space for other responses.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const _: () = assert!((1024 + 256 + 1) * STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);
 
-/// A step towards a connection, shared by all who wait for it.
+/// A connection attempt, shared by all callers that wait for it.
 type Connecting = Shared<BoxFuture<'static, Result<Connection, Arc<io::Error>>>>;
 
-/// An open channel, and which of this endpoint's channels it is.
+/// An open channel, with a number that distinguishes it from this endpoint's other channels.
 #[derive(Clone)]
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
@@ -48,13 +47,13 @@ pub(crate) struct Connection {
 
 pub(crate) struct Endpoint {
     address: Arc<str>,
-    /// Told by a node rather than configured.
+    /// Whether the address was learned from a node rather than configured.
     is_learned: bool,
     connect_timeout: Duration,
     credential: Option<Credential>,
-    /// How to connect, or why that cannot be.
+    /// How to connect, or why connecting is impossible.
     target: Result<tonic::transport::Endpoint, String>,
-    // A std lock: held for a few moves, never across an await.
+    // A std lock, held briefly and never across an await.
     state: Mutex<State>,
 }
 
@@ -63,18 +62,18 @@ struct State {
     slot: Slot,
     generation: u64,
     failures: u32,
-    /// Whether the last handshake showed a node that the credential is not for.
+    /// Whether the last handshake showed that the node does not match the credential.
     is_untrusted: bool,
     avoid_until: Option<Instant>,
-    /// When the present connection was made.
+    /// When the current connection was established.
     connecting: Option<Range<Instant>>,
-    /// How long calls have waited here in vain since it last answered or was marked as bad.
+    /// Total time that calls have waited without an answer since the endpoint last answered or was marked bad.
     silence: Duration,
-    /// The end of the last of these waits.
+    /// When the last unanswered wait ended.
     silent_until: Option<Instant>,
-    /// The cluster that answered here last.
+    /// The cluster that last answered at this address.
     cluster: Option<ClusterId>,
-    /// The last one that answered here while it was the client's.
+    /// The last cluster that answered at this address while it was the client's cluster.
     own_cluster: Option<ClusterId>,
 }
 
@@ -111,12 +110,12 @@ impl Endpoint {
         self.is_learned
     }
 
-    /// Why there never can be a connection, if so.
+    /// The reason why this endpoint can never connect, if any.
     pub(crate) fn fault(&self) -> Option<&str> {
         self.target.as_ref().err().map(String::as_str)
     }
 
-    /// The open connection, or the outcome of making one, within the connect time-out.
+    /// Returns the open connection, or opens one within the connect time-out.
     pub(crate) async fn connection(&self) -> Result<Connection, Answer> {
         let connecting = {
             let mut state = locked(&self.state);
@@ -172,12 +171,12 @@ impl Endpoint {
         connection.boxed().shared()
     }
 
-    /// A call has waited so long for the present connection. Only the first report counts.
+    /// Records how long a call waited for the current connection. Only the first report counts.
     pub(crate) fn note_connecting(&self, connecting: Range<Instant>) {
         locked(&self.state).connecting.get_or_insert(connecting);
     }
 
-    /// When the present connection was made; `None` while it is being made.
+    /// When the current connection was established, or `None` while connecting.
     pub(crate) fn connecting(&self) -> Option<Range<Instant>> {
         locked(&self.state).connecting.clone()
     }
@@ -186,7 +185,7 @@ impl Endpoint {
         locked(&self.state).is_untrusted
     }
 
-    /// Reads the status that a call on this connection failed with, and forgets the connection if it is spoiled.
+    /// Interprets the status of a failed call, and drops its connection if that is broken.
     pub(crate) fn failed(&self, connection: &Connection, status: &Status) -> Answer {
         if spoils_connection(status) {
             self.forget(connection);
@@ -204,7 +203,7 @@ impl Endpoint {
         }
     }
 
-    /// It answered: use it again without delay.
+    /// Records an answer, so that the endpoint is used again without delay.
     pub(crate) fn mark_good(&self) {
         let mut state = locked(&self.state);
         state.failures = 0;
@@ -212,7 +211,8 @@ impl Endpoint {
         state.silence = Duration::ZERO;
     }
 
-    /// A call has waited here in vain. Marks it as bad once such waits add up to `limit`; overlaps count once.
+    /// Records an unanswered wait. Marks the endpoint bad once such waits add up to `limit`. Overlapping waits count
+    /// once.
     pub(crate) fn note_silence(&self, waited: Range<Instant>, limit: Duration) {
         let mut state = locked(&self.state);
         let counted = state.silent_until.replace(waited.end).unwrap_or(waited.start);
@@ -224,8 +224,8 @@ impl Endpoint {
         }
     }
 
-    /// It failed or did not answer in time: prefer others for a while. Failures within the time in
-    /// which it is avoided anyway count once, as they come from calls that had begun before.
+    /// Records a failure or timeout, so that other endpoints are preferred for a while. Failures while the endpoint is
+    /// already avoided do not count again, because they come from calls that began earlier.
     pub(crate) fn mark_bad(&self) {
         let now = Instant::now();
         let mut state = locked(&self.state);
@@ -237,8 +237,7 @@ impl Endpoint {
         state.avoid_until = Some(now + (AVOID_FIRST * (1 << doublings)).min(AVOID_MAX));
     }
 
-    /// A node of this cluster has answered, which is the client's own or not; returns whether it is another
-    /// one than before.
+    /// Records that a node of `cluster` answered. Returns whether the cluster at this address has changed.
     pub(crate) fn note_cluster(&self, cluster: &ClusterId, is_own: bool) -> bool {
         let mut state = locked(&self.state);
         let is_other = state.cluster.as_ref() != Some(cluster);
@@ -251,12 +250,12 @@ impl Endpoint {
         is_other
     }
 
-    /// The cluster that answered here last.
+    /// The cluster that last answered at this address.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         locked(&self.state).cluster.clone()
     }
 
-    /// The last cluster that answered here while it was the client's.
+    /// The last cluster that answered at this address while it was the client's cluster.
     pub(crate) fn own_cluster(&self) -> Option<ClusterId> {
         locked(&self.state).own_cluster.clone()
     }

@@ -1,12 +1,12 @@
-//! When a call gets another copy beside those in flight.
+//! Request hedging: decides when a call makes another attempt in parallel.
 //!
-//! With the default `attempt_timeout`, the second copy follows the latency that the client has measured. A
-//! frozen leader then costs little more than the election, and far nodes and slow disks get few copies.
+//! With the default `attempt_timeout`, the delay before the second attempt depends on the measured latency. A frozen
+//! leader then costs little more than an election, while distant nodes and slow disks cause few extra attempts.
 //!
 //! Invariants:
-//! - No copy is sent later than `attempt_timeout` demands, and any other value than the default is kept exactly.
-//! - Only the second copy can be early.
-//! - An endpoint is marked as bad only after `attempt_timeout` of silence.
+//! - No attempt is sent later than `attempt_timeout` requires. A non-default value is used exactly.
+//! - Only the second attempt can be sent early.
+//! - An endpoint is marked bad only after `attempt_timeout` without an answer.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,17 +16,18 @@ use tokio::time::Instant;
 use super::endpoint::Endpoint;
 use crate::ground::{ATTEMPT_TIMEOUT, locked};
 
-/// Most copies of one call in flight together: enough to get around two nodes that hang.
+/// Maximum attempts of one call in flight at once. Enough to get around two hung nodes.
 const ATTEMPTS_MAX: usize = 4;
-/// Shortest wait for an early copy. A follower holds the copy until there is a new leader, which takes longer.
+/// Shortest delay before an early attempt. A follower holds the attempt until a new leader is elected, which takes
+/// longer anyway.
 const EARLY_MIN: Duration = Duration::from_millis(350);
-/// How many times the peak latency a call may take before it gets an early copy.
+/// A call gets an early attempt after this multiple of the peak latency.
 const MARGIN: u32 = 3;
-/// Each answer lowers the peak by one part in so many. A latency then causes a copy at most once in 35 calls.
-/// Time does not lower it, or an idle client would forget that its nodes are far.
+/// Each answer lowers the peak by 1/`DECAY`, so a given latency causes an extra attempt at most once in 35 calls. The
+/// peak does not decay with time, or an idle client would forget that its nodes are distant.
 const DECAY: u32 = 32;
 
-/// Calls that take about equally long.
+/// A class of calls with similar latency.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Class {
     Read,
@@ -49,7 +50,7 @@ struct Peaks {
 }
 
 impl Latencies {
-    /// The longest recent latency of this class, or else of the other one.
+    /// The highest recent latency of this class, falling back to the other class.
     fn peak(&self, class: Class) -> Option<Duration> {
         let peaks = locked(&self.peaks);
         match class {
@@ -73,24 +74,24 @@ impl Latencies {
     }
 }
 
-/// The copies of one call that are in flight, and when the next one is due.
+/// The attempts of one call that are in flight, and when the next one is due.
 pub(crate) struct Hedge<'a> {
     latencies: &'a Latencies,
     /// `None` if the duration of the call depends on its size.
     class: Option<Class>,
     attempt_timeout: Duration,
-    /// How many copies may be in flight.
+    /// How many attempts may be in flight.
     attempts: usize,
-    /// The longest wait for the next copy.
+    /// The longest wait before the next attempt.
     wait: Duration,
     /// When that wait began.
     since: Instant,
-    /// Where each copy went and when, the oldest first.
+    /// The endpoint and send time of each attempt, oldest first.
     in_flight: Vec<(Arc<Endpoint>, Instant)>,
 }
 
 impl<'a> Hedge<'a> {
-    /// For a call that has so much time left.
+    /// Creates the hedge for a call with `remaining` time left.
     pub(crate) fn new(
         latencies: &'a Latencies,
         class: Option<Class>,
@@ -102,7 +103,7 @@ impl<'a> Hedge<'a> {
         Hedge { latencies, class, attempt_timeout, attempts: 1, wait, since, in_flight }
     }
 
-    /// Whether another copy may be sent now.
+    /// Whether another attempt may be sent now.
     pub(crate) fn may_send_another(&self) -> bool {
         self.in_flight.len() < self.attempts
     }
@@ -112,19 +113,19 @@ impl<'a> Hedge<'a> {
         self.since = now;
     }
 
-    /// A copy is no longer in flight. `term` is that of its answer or refusal, if it got one.
+    /// Records that an attempt has finished. `term` is the term of its answer or refusal, if any.
     pub(crate) fn land(&mut self, endpoint: &Arc<Endpoint>, term: Option<u64>, now: Instant) {
         let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
         let position = found.expect("only an attempt that was sent lands");
         let (_, sent) = self.in_flight.remove(position);
-        // A copy that overtakes an older one may have waited for an election.
+        // An attempt that overtakes an older one may have waited for an election.
         if let (0, Some(class), Some(term)) = (position, self.class, term) {
             let left = endpoint.connecting().map_or(sent, |connecting| connecting.end.max(sent));
             self.latencies.note(class, now.saturating_duration_since(left), term);
         }
     }
 
-    /// When to call [`Hedge::wake`]; `None` if no further copy is to be sent beside those in flight.
+    /// When to call [`Hedge::wake`], or `None` if no further parallel attempt is due.
     pub(crate) fn due(&self) -> Option<Instant> {
         let (endpoint, sent) = self.in_flight.last().filter(|_| self.attempts < ATTEMPTS_MAX)?;
         let latest = self.since + self.wait;
@@ -135,7 +136,7 @@ impl<'a> Hedge<'a> {
         Some(latest.min(connecting.end.max(*sent) + (latency * MARGIN).max(EARLY_MIN)))
     }
 
-    /// Makes room for another copy, unless a connection or an answer to another call has put that off.
+    /// Allows another attempt, unless a new connection or an answer to another call has postponed it.
     pub(crate) fn wake(&mut self, now: Instant) {
         if self.due().is_none_or(|due| now < due) {
             return;
@@ -151,7 +152,7 @@ impl<'a> Hedge<'a> {
 
 #[cfg(test)]
 mod tests {
-    //! The waits for copies, on a clock that the test moves.
+    //! Tests of the hedging delays, using a manual clock.
 
     use super::*;
     use crate::ground::ClientConfig;
@@ -164,14 +165,14 @@ mod tests {
         Arc::new(Endpoint::new("node:1".into(), false, &ClientConfig::default(), None))
     }
 
-    /// A write with the default time-outs that has just been sent.
+    /// A write that has just been sent, with the default time-outs.
     fn write<'a>(latencies: &'a Latencies, to: &Arc<Endpoint>, now: Instant) -> Hedge<'a> {
         let mut hedge = Hedge::new(latencies, Some(Class::Write), ATTEMPT_TIMEOUT, ms(30_000));
         hedge.sent_to(to, now);
         hedge
     }
 
-    /// Makes a write that is answered after `took`; returns its wait for the second copy.
+    /// Simulates a write that is answered after `took`. Returns the delay before its second attempt.
     fn answer(latencies: &Latencies, took: Duration, term: u64) -> Duration {
         let (node, now) = (endpoint(), Instant::now());
         let mut hedge = write(latencies, &node, now);
@@ -286,7 +287,7 @@ mod tests {
             write(&latencies, &node, now + ms(millis)).wake(now + ms(millis) + EARLY_MIN);
             node.is_avoided()
         };
-        // Calls that wait together count once.
+        // Overlapping waits count once.
         assert_eq!([0, 0, 10, 5000].map(is_avoided_after_call_at), [false; 4]);
         node.mark_good();
         assert_eq!([6000, 7000, 8000].map(is_avoided_after_call_at), [false, false, true]);

@@ -1,12 +1,11 @@
-//! Transactions of one program that touch the same variables go one after the other.
+//! Orders the transactions of one program that touch the same variables.
 //!
-//! The model: a variable has a place in which several that only read it may stand, or one that writes it. A
-//! transaction takes the places of all that it touched, in order of their keys, so that no two wait for each
-//! other; and first come, first served. What a run touches is known when it has ended; but if somebody stands
-//! in the place of the first variable that it reads, it stands in line there before it reads.
+//! Each variable has a local read-write lock. A transaction takes the locks of all variables it touched, in key order
+//! to avoid deadlock. Locks are granted first come, first served. A run's variables are known only when it ends. But if
+//! the first variable that it reads is locked for writing, it queues for that lock before reading.
 //!
-//! This is for speed alone. Whether a transaction is applied is for the cluster to decide; so one that has
-//! waited for long goes on without its places.
+//! This is only an optimisation, since the cluster decides whether a transaction is applied. A transaction that has
+//! waited too long therefore continues without its locks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -16,8 +15,8 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use crate::ground::locked;
 
-/// Longest wait for places: some round trips of those in front. A transaction that runs another one inside it
-/// would wait for itself.
+/// Longest wait for locks: a few round trips of the transactions ahead. Without a limit, a nested transaction would
+/// deadlock.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// An encoded key.
@@ -25,29 +24,29 @@ type Key = Arc<[u8]>;
 /// A variable: namespace and key.
 type Name = (Arc<str>, Key);
 
-/// How a transaction touches a variable.
+/// How a transaction accesses a variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Touch {
     Reads,
     Writes,
 }
 
-/// What a transaction touches.
+/// The variables that a transaction accesses.
 pub(crate) type Footprint = BTreeMap<Key, Touch>;
 
-/// The places of all variables that somebody stands in.
+/// The local locks of all variables in use.
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueue {
-    // A std lock: held to look up or forget a few places, never across an await.
+    // A std lock, held to look up or remove a few entries and never across an await.
     places: Mutex<HashMap<Name, Arc<RwLock<()>>>>,
 }
 
-/// The places of one transaction. Dropping it gives them up.
+/// The locks held by one transaction. Dropping it releases them.
 #[derive(Debug)]
 pub(crate) struct Turn {
     queue: Arc<KeyQueue>,
     held: Vec<(Name, Touch, Guard)>,
-    /// Whether somebody else stood in one of them before.
+    /// Whether the transaction had to wait for any of the locks.
     pub(crate) has_waited: bool,
 }
 
@@ -58,7 +57,7 @@ enum Guard {
 }
 
 impl KeyQueue {
-    /// Takes the places of a transaction; none if that takes too long.
+    /// Takes a transaction's locks. Returns `None` on timeout.
     pub(crate) async fn take(
         self: &Arc<KeyQueue>,
         namespace: &Arc<str>,
@@ -85,7 +84,7 @@ impl KeyQueue {
         tokio::time::timeout(WAIT_MAX, taking).await.ok()
     }
 
-    /// If somebody writes this variable, or is about to, stands in line and takes its place to write it, too.
+    /// If another transaction holds or awaits this variable's write lock, queues for the write lock too.
     pub(crate) async fn join(
         self: &Arc<KeyQueue>,
         namespace: &Arc<str>,
@@ -99,7 +98,7 @@ impl KeyQueue {
         self.take(namespace, &alone).await
     }
 
-    /// A place, if nobody stands in the way.
+    /// Takes a variable's lock if it is available without waiting.
     fn take_now(&self, name: &Name, touch: Touch) -> Result<Guard, Arc<RwLock<()>>> {
         let place = locked(&self.places).entry(name.clone()).or_default().clone();
         let held = match touch {
@@ -111,7 +110,7 @@ impl KeyQueue {
 }
 
 impl Turn {
-    /// Whether it has all places that this needs.
+    /// Whether all locks that `footprint` needs are held.
     pub(crate) fn covers(&self, footprint: &Footprint) -> bool {
         footprint.iter().all(|(key, touch)| {
             self.held
@@ -126,7 +125,7 @@ impl Drop for Turn {
         let names: Vec<Name> = self.held.drain(..).map(|(name, ..)| name).collect();
         let mut places = locked(&self.queue.places);
         for name in names {
-            // Whoever else stands or waits there has it too.
+            // Every other holder or waiter also has a reference to the lock.
             if places.get(&name).is_some_and(|place| Arc::strong_count(place) == 1) {
                 places.remove(&name);
             }

@@ -1,6 +1,6 @@
-//! Answers that come in parts, all true at one revision.
+//! Responses that are streamed in parts, all from one revision.
 //!
-//! A stream does not go on at another node when it breaks: another one is at another revision.
+//! A broken stream is not resumed on another node, because that node is at a different revision.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The parts of an answer. Dropping it ends the stream.
 #[derive(Debug)]
 pub(crate) struct Parts<R> {
-    /// For messages: the export.
+    /// A name for error messages, such as "the export".
     what: &'static str,
     header: Header,
     next: Option<R>,
@@ -33,12 +33,12 @@ impl<R: Part> Parts<R> {
         Parts { what, header, next: Some(first), rest, pool }
     }
 
-    /// Who answers, and the revision that all of it is true at.
+    /// The answering node, and the revision of all parts.
     pub(crate) fn header(&self) -> &Header {
         &self.header
     }
 
-    /// The next part; none behind the last one.
+    /// Returns the next part, or `None` after the last one.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] if the node ended it, with reason

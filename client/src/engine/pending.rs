@@ -1,11 +1,12 @@
-//! A write that has a number and, until it is decided, can be sent again under it.
+//! A write that has a seq, and can be resent under that seq until its outcome is decided.
 //!
 //! Invariants:
-//! - The number is kept until the write is decided or the value is dropped, whichever future was dropped
-//!   meanwhile; so the cluster keeps the outcome for as long.
-//! - Sent again, all its copies are marked: whatever became of the first ones, it is carried out once.
-//! - If another cluster replaces the one that its session belongs to, and it was certainly not applied there,
-//!   it begins anew in the new cluster; unless it carries numbers of the old one.
+//! - The seq is held until the write is decided or this value is dropped, even if a send future is dropped. The cluster
+//!   keeps the outcome for as long.
+//! - When the write is sent again, every attempt is marked as resent. It is thus executed only once, regardless of
+//!   earlier attempts.
+//! - If the session's cluster is replaced and the write was certainly not applied there, the write restarts in the new
+//!   cluster. This does not apply if it carries numbers from the old cluster.
 
 use std::sync::Arc;
 
@@ -16,34 +17,33 @@ use super::rpc::Write;
 use super::session::{Seq, Session};
 use crate::ground::{Applied, Deadline, Error};
 
-/// See the module.
+/// A write that can be resent. See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Pending<W> {
     client: Client,
     request: W,
     session: Arc<Session>,
-    /// Whether it carries numbers that belong to the cluster of its session.
+    /// Whether the write carries numbers that belong to its session's cluster.
     has_numbers: bool,
-    /// None once it is decided.
+    /// `None` once the write is decided.
     seq: Option<Seq>,
-    /// Whether copies of an earlier run may have left.
+    /// Whether an earlier run may have sent the write.
     may_have_left: bool,
 }
 
-/// What came of sending a write.
+/// The outcome of sending a write.
 #[derive(Debug)]
 pub(crate) enum Sent<R> {
     /// It was answered, or was definitely not applied and never will be.
     Decided(Result<R, Error>),
-    /// It may have been applied, or may still be; it can be sent again.
+    /// It may have been applied, or may still be. It can be sent again.
     Open(Error),
-    /// It may have been applied. Its session is gone, so that it will not be any more, and sending it again
-    /// tells nothing.
+    /// It may have been applied. Its session is gone, so it cannot be applied later, and resending reveals nothing.
     Forgotten(Error),
 }
 
 impl<W: Write> Pending<W> {
-    /// Gives the write a number; sends nothing but what opens a session.
+    /// Assigns the write a seq. Sends nothing, except to open a session if needed.
     ///
     /// # Errors
     /// [`Error::NotApplied`] if there is no session by the deadline, or too many writes are undecided.
@@ -59,11 +59,11 @@ impl<W: Write> Pending<W> {
         Ok(Pending { client, request, session, has_numbers, seq: Some(seq), may_have_left: false })
     }
 
-    /// Sends it until it is answered or the deadline passes; may be called again until it is decided.
+    /// Sends the write until it is answered or the deadline passes. May be called again until it is decided.
     pub(crate) async fn send(&mut self, nth: Run, deadline: Deadline) -> Sent<W::Response> {
         loop {
             match self.send_in_session(nth, deadline).await {
-                // The new cluster may have told another call the same numbers since, which mean something else.
+                // Do not restart a write that carries numbers: the new cluster may use them for something else.
                 Sent::Decided(Err(error)) if error.is_of_other_cluster() && !self.has_numbers => {
                     match Pending::begin(&self.client, self.request.clone(), deadline).await {
                         Ok(anew) => *self = anew,
@@ -82,7 +82,7 @@ impl<W: Write> Pending<W> {
             Run::Further => Run::Only,
             Run::First | Run::Only => nth,
         };
-        // Should this future be dropped.
+        // Set this first, in case the future is dropped.
         self.may_have_left = true;
         let stamp = |attempt: &mut W, resent| attempt.set_context(seq.context(resent));
         let deadline = deadline.at_most(self.session.call_timeout_max());
@@ -106,13 +106,13 @@ impl<W: Write> Pending<W> {
         }
     }
 
-    /// Whether the client has changed over to another cluster, where nobody knows of the write.
+    /// Whether the client has switched to another cluster, which does not know the write.
     pub(crate) fn is_cluster_replaced(&self) -> bool {
         self.client.pool().other_cluster(self.session.cluster.as_ref()).is_some()
     }
 
-    /// Sends it until `budget`, and if it may have left by then goes on until `deadline`; may be called again
-    /// until it is decided. A write that stays open holds up no others: they go on in a new session.
+    /// Sends the write until `budget` and, if it may have been sent by then, continues until `deadline`. May be called
+    /// again until it is decided. An undecided write does not block others, which move to a new session.
     pub(crate) async fn send_within(
         &mut self,
         budget: Deadline,
@@ -143,7 +143,7 @@ impl<W: Write> Pending<W> {
     }
 }
 
-/// Also when its future is dropped: the number of an open write would hold up the 256th one after it.
+/// Also covers a dropped future: the seq of an undecided write would block the 256th write after it.
 struct LeaveIfOpen<'a, W> {
     pending: &'a mut Pending<W>,
 }

@@ -1,17 +1,15 @@
-//! Many calls on one stream of a connection: what a node is told at the same moment shares a message.
+//! Multiplexes many calls on one stream, and batches concurrent calls into one message.
 //!
-//! A stream is opened with the first call and lives as long as its connection. It is tonic that takes
-//! the calls from the queue, whenever the connection has room, so whatever has come up meanwhile goes
-//! together. A node that ends the stream, or loses it, leaves the calls on it unanswered: they count
-//! as lost, and the engine (`call`) sends further copies.
+//! A stream is opened by the first call and lives as long as its connection. tonic takes calls from the queue whenever
+//! the connection can send, so calls queued in the meantime are batched. If the stream ends or breaks, its unanswered
+//! calls count as lost, and the call engine (`call`) retries them.
 //!
-//! A node that does not know such streams gets each call by itself.
+//! If a node does not support these streams, each call is sent separately.
 //!
-//! A stream names the cluster that its calls are for, and the node looks at that when it opens. Calls for
-//! another cluster get a stream of their own.
+//! A stream names the cluster that its calls are for, and the node checks this when the stream opens. Calls for another
+//! cluster use a separate stream.
 //!
-//! Invariant: a call that was put on the stream gets an answer, or the status that the stream ended
-//! with.
+//! Invariant: every call on a stream gets either an answer or the stream's final status.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -29,14 +27,14 @@ use super::channel::{Channel, stub};
 use super::cluster_id::{ClusterId, meant_for};
 use crate::ground::{locked, millis};
 
-/// How many calls may be on one stream, as many as a node works on; more go by themselves.
+/// Maximum concurrent calls on one stream, matching the node's limit. Further calls are sent separately.
 const CALLS_MAX: usize = 256;
-/// Longest request that goes on a stream, in bytes: those behind it wait for it.
+/// Largest request sent on a stream, in bytes. A large request delays those queued after it.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// How many calls go into one message at most.
+/// Maximum number of calls in one message.
 const MESSAGE_CALLS_MAX: usize = 64;
 
-/// An encoded response, or the status in its place; None if the call is to go by itself.
+/// An encoded response or an error status. `None` means that the call must be sent separately.
 type Answer = Option<Result<Vec<u8>, Status>>;
 
 /// The stream of one connection.
@@ -48,9 +46,9 @@ pub(crate) struct Pipeline {
 #[derive(Debug)]
 struct Shared {
     channel: Channel,
-    /// The node does not know such streams.
+    /// Set if the node does not support these streams.
     is_unknown: AtomicBool,
-    // A std lock: held for a few moves, never across an await.
+    // A std lock, held briefly and never across an await.
     stream: Mutex<Option<OpenStream>>,
 }
 
@@ -66,7 +64,7 @@ struct OpenStream {
 struct Unanswered {
     next_id: u64,
     calls: HashMap<u64, oneshot::Sender<Answer>>,
-    /// What it ended with: nothing more may be put on it.
+    /// The stream's final status. Once it is set, no more calls may be added.
     ended: Option<Status>,
 }
 
@@ -76,7 +74,7 @@ impl Pipeline {
         Pipeline { shared: Arc::new(Shared { channel, is_unknown, stream }) }
     }
 
-    /// Makes a call on the stream; None if it should go by itself.
+    /// Makes a call on the stream. Returns `None` if it must be sent separately.
     pub(crate) async fn call(
         &self,
         method: String,
@@ -96,7 +94,7 @@ impl Pipeline {
         answer.await.unwrap_or_else(dropped)
     }
 
-    /// The stream of calls for this cluster, opened if there is none.
+    /// Returns the stream for this cluster, opening it if needed.
     fn stream(&self, cluster: Option<&ClusterId>) -> OpenStream {
         let mut present = locked(&self.shared.stream);
         if let Some(stream) = &*present
@@ -119,7 +117,7 @@ impl Pipeline {
 }
 
 impl OpenStream {
-    /// Puts a call on the stream; None if it is full, or has just ended.
+    /// Adds a call to the stream. Returns `None` if the stream is full or has just ended.
     fn put(
         &self,
         method: String,
@@ -136,13 +134,13 @@ impl OpenStream {
         unanswered.calls.insert(id, answer);
         let timeout_ms = millis(timeout).max(1);
         let call = proto::PipedCall { id, method, timeout_ms, message };
-        // The receiver goes with the stream, whose end answers all that is owed.
+        // This fails only if the stream has ended, which answers all outstanding calls.
         let _ = self.queue.send(call);
         Some(wait)
     }
 }
 
-/// The messages of a stream, made of what is in the queue when the connection has room.
+/// Builds a stream's messages from the queued calls whenever the connection can send.
 struct Messages(mpsc::UnboundedReceiver<proto::PipedCall>);
 
 impl Stream for Messages {
@@ -158,7 +156,7 @@ impl Stream for Messages {
     }
 }
 
-/// Takes the answers of a stream in, until it ends.
+/// Receives a stream's answers until it ends.
 async fn run(
     shared: Weak<Shared>,
     channel: Channel,
@@ -174,7 +172,7 @@ async fn run(
         unanswered.ended = Some(end.clone());
         std::mem::take(&mut unanswered.calls)
     };
-    // Of the calls on it a node says that they are unknown, never of the stream.
+    // An unknown call fails only that call. If the stream fails this way, the node does not support streams.
     let is_unknown = end.code() == Code::Unimplemented;
     if let Some(shared) = shared.upgrade()
         && is_unknown
@@ -182,7 +180,7 @@ async fn run(
         shared.is_unknown.store(true, Ordering::Relaxed);
     }
     for call in calls.into_values() {
-        // Whoever has given its call up does not listen.
+        // The caller may have cancelled the call.
         let _ = call.send((!is_unknown).then(|| Err(end.clone())));
     }
 }
@@ -211,7 +209,7 @@ fn deliver(answers: Vec<proto::PipedAnswer>, unanswered: &Mutex<Unanswered>) {
                 Err(Status::with_details(code, answer.error, answer.details.into()))
             }
         };
-        // Whoever has given its call up does not listen.
+        // The caller may have cancelled the call.
         let _ = call.send(Some(result));
     }
 }

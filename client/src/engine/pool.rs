@@ -21,14 +21,14 @@ use super::hedge::Latencies;
 use super::retry::Attempts;
 use crate::ground::{ClientConfig, Error, Header, locked};
 
-/// Most endpoints that are remembered. A cluster has a handful of nodes; more means that nodes come
-/// and go, and the learned ones that no longer answer are replaced.
+/// Maximum number of endpoints to remember. A cluster has only a few nodes, so more means that members have changed.
+/// Learned endpoints that no longer answer are then replaced.
 const ENDPOINTS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Pool {
     config: Arc<ClientConfig>,
-    // A std lock: held for a walk over a few endpoints, never across an await.
+    // A std lock, held to scan a few endpoints and never across an await.
     known: Mutex<Known>,
     check: EndpointCheck,
     latencies: Latencies,
@@ -38,10 +38,10 @@ pub(crate) struct Pool {
 struct Known {
     credential: Option<Credential>,
     endpoints: Vec<Arc<Endpoint>>,
-    /// Where the leader of `leader_term` is reached.
+    /// The address of the leader of `leader_term`.
     leader: Option<Arc<str>>,
     leader_term: u64,
-    /// Who carried out a call last.
+    /// The address of the node that last executed a call.
     last_good: Option<Arc<str>>,
     tracker: Tracker,
 }
@@ -60,7 +60,7 @@ impl Pool {
         }
     }
 
-    /// The same endpoints without their connections, for calls to this cluster.
+    /// Returns a pool with the same endpoints but no connections, bound to `cluster`.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Pool {
         let pool = Pool::new(self.config.clone(), self.credential());
         let mut known = locked(&pool.known);
@@ -85,8 +85,8 @@ impl Pool {
         locked(&self.known).credential.clone()
     }
 
-    /// All endpoints, the one to ask first in front: the leader, then who last carried out a call, then the
-    /// others as configured; those that failed lately behind all others.
+    /// Returns all endpoints in the order to try them: the leader, the node that last executed a call, then the others
+    /// as configured. Recently failed endpoints come last.
     pub(crate) fn in_order(&self) -> Vec<Arc<Endpoint>> {
         let known = locked(&self.known);
         let mut endpoints = known.endpoints.clone();
@@ -99,7 +99,7 @@ impl Pool {
         endpoints
     }
 
-    /// What is wrong with each endpoint, if there is no way to use any of them.
+    /// If no endpoint is usable, returns the reason for each.
     pub(crate) fn faults(&self) -> Option<Attempts> {
         let mut faults = Attempts::default();
         for endpoint in &locked(&self.known).endpoints {
@@ -108,7 +108,7 @@ impl Pool {
         Some(faults)
     }
 
-    /// The endpoint of this address, known or not.
+    /// Returns the endpoint for this address, even if it is not in the pool.
     pub(crate) fn at(&self, address: &str) -> Arc<Endpoint> {
         let present =
             locked(&self.known).endpoints.iter().find(|e| &**e.address() == address).cloned();
@@ -132,12 +132,12 @@ impl Pool {
         known.endpoints.iter().filter(|endpoint| !endpoint.is_learned()).cloned().collect()
     }
 
-    /// The cluster that the client talks to; none until a node has answered.
+    /// The client's cluster, or `None` until a node has answered.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         locked(&self.known).tracker.present().cloned()
     }
 
-    /// The same, and an address at which it has answered.
+    /// The client's cluster, and an address at which it has answered.
     pub(crate) fn cluster_and_address(&self) -> Option<(ClusterId, Arc<str>)> {
         let known = locked(&self.known);
         let cluster = known.tracker.present()?;
@@ -146,7 +146,7 @@ impl Pool {
         Some((cluster.clone(), endpoint.address().clone()))
     }
 
-    /// The next answer decides anew which cluster is the client's.
+    /// Forgets the client's cluster, so that the next answer chooses again.
     pub(crate) fn forget_cluster(&self) {
         locked(&self.known).tracker.forget();
     }
@@ -156,8 +156,8 @@ impl Pool {
         self.check.is_certain()
     }
 
-    /// Makes sure that the configured endpoints belong to one cluster, once a first answer has come, which took
-    /// so long. Sends nothing once that is certain.
+    /// Checks that the configured endpoints belong to one cluster. Call it after the first answer, which took
+    /// `first_took`. Sends nothing once the check has passed.
     ///
     /// # Errors
     /// Refused as `TWO_CLUSTERS`.
@@ -168,7 +168,7 @@ impl Pool {
         self.check.run(self, first_took).await
     }
 
-    /// The error of a call for this cluster alone, if the client does not talk to it (any more).
+    /// Returns the error for a call bound to `cluster`, if that is not the client's current cluster.
     pub(crate) fn other_cluster(&self, cluster: Option<&ClusterId>) -> Option<Error> {
         let meant = cluster?;
         let known = locked(&self.known);
@@ -176,19 +176,20 @@ impl Pool {
         Some(other_cluster(meant, present))
     }
 
-    /// The only cluster that a request may go to, because of the numbers in it; none if it has none.
+    /// The cluster that issued the numbers in a request, and so the only one that it may go to. `None` if the request
+    /// has no such numbers.
     ///
     /// # Errors
-    /// Refused as `OTHER_CLUSTER` if the numbers are of a cluster that was replaced.
+    /// Refused as `OTHER_CLUSTER` if the numbers belong to a cluster that was replaced.
     pub(crate) fn cluster_of(&self, request: &impl Numbered) -> Result<Option<ClusterId>, Error> {
         locked(&self.known).tracker.of(request)
     }
 
-    /// The cluster that a watch is to go to, which has watched this one before, if any.
+    /// The cluster that a watch must go to, given the one that it has watched so far.
     ///
     /// # Errors
-    /// Refused as `COMPACTED` if what it is to go on behind is of a cluster that was replaced, and as
-    /// `OTHER_CLUSTER` if its filters are.
+    /// Refused as `COMPACTED` if its revision belongs to a cluster that was replaced, and as `OTHER_CLUSTER` if its
+    /// filters do.
     pub(crate) fn cluster_of_watch(
         &self,
         watched: Option<&ClusterId>,
@@ -197,12 +198,13 @@ impl Pool {
         locked(&self.known).tracker.of_watch(watched, request)
     }
 
-    /// Remembers the numbers in an answer, where that is needed to tell them from those of another cluster.
+    /// Remembers the numbers in an answer, if needed to distinguish them from another cluster's.
     pub(crate) fn learn(&self, header: &Header, answer: &impl Numbered) {
         locked(&self.known).tracker.learn(header, answer);
     }
 
-    /// Takes in what a node said of a call that it did not carry out; returns what that is worth.
+    /// Records a node's answer to a call that it did not execute. Returns the answer, reinterpreted if it came from
+    /// another cluster.
     pub(crate) fn hear(&self, from: &Endpoint, answer: Answer) -> Answer {
         match answer.header().map(|header| self.observe(from, header, false)) {
             Some(Err(message)) => answer.in_foreign_cluster(message),
@@ -210,8 +212,8 @@ impl Pool {
         }
     }
 
-    /// Takes in what a node says about the cluster, and whether it carried the call out. An error
-    /// if it is a node of another cluster.
+    /// Records a node's view of the cluster, and whether it executed the call. Fails if the node belongs to another
+    /// cluster.
     pub(crate) fn observe(
         &self,
         from: &Endpoint,
@@ -236,7 +238,7 @@ impl Pool {
 }
 
 impl Known {
-    /// Takes in which cluster has answered; an error if it is not the client's.
+    /// Records which cluster answered. Fails if it is not the client's.
     fn hear(&mut self, from: &Endpoint, cluster: &str) -> Result<(), String> {
         match self.tracker.hear(cluster, from, &self.endpoints) {
             Heard::Ours => {}
@@ -266,7 +268,7 @@ impl Known {
         }
         if self.endpoints.len() >= ENDPOINTS_MAX {
             let stale = self.endpoints.iter().position(|old| old.is_learned() && old.is_avoided());
-            // Without a stale one the oldest learned one goes; the configured ones always stay.
+            // If none is stale, evict the oldest learned endpoint. Configured endpoints are never evicted.
             let stale = stale.or_else(|| self.endpoints.iter().position(|old| old.is_learned()));
             match stale {
                 Some(stale) => drop(self.endpoints.remove(stale)),

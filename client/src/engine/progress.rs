@@ -16,22 +16,22 @@ use super::retry::Attempts;
 use super::rpc::Headed;
 use crate::ground::{Attempt, Cause, Error, Header};
 
-/// What is said of a node whose answer is not enough.
+/// The message recorded for a node whose answer is not final.
 const STRAY: &str = "answered, but another copy of the write may still be in flight";
 
-/// What a lost copy means for a call.
+/// The kind of a call, which determines how a lost attempt is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Nothing: repeating it does no harm, and nobody asks whether it was carried out.
+    /// Safe to repeat. It does not matter whether a lost attempt was executed.
     Read,
-    /// It may have been applied; further copies under the same seq get its outcome.
+    /// A lost attempt may have been applied. Further attempts with the same seq return its outcome.
     Write,
-    /// It may have been carried out; repeating it does no harm, but its refusal then says nothing.
-    /// Never more than one copy in the air.
+    /// A lost attempt may have been executed. Retrying is safe, but a refused retry proves nothing. At most one attempt
+    /// is in flight.
     Admin,
 }
 
-/// One copy that has landed.
+/// A finished attempt.
 pub(super) struct Flight<R> {
     pub(super) endpoint: Arc<Endpoint>,
     /// Whether it was handed to a connection.
@@ -41,7 +41,7 @@ pub(super) struct Flight<R> {
 }
 
 impl<R: Headed> Flight<R> {
-    /// The term of the node that carried it out or refused it.
+    /// The term of the node that executed or refused the attempt.
     pub(super) fn term(&self) -> Option<u64> {
         match &self.result {
             Ok(response) => response.header().map(|header| header.term),
@@ -51,24 +51,24 @@ impl<R: Headed> Flight<R> {
     }
 }
 
-/// What is known about a call that has no answer yet.
+/// The state of a call that has no result yet.
 pub(super) struct Progress<'a, R> {
     pool: &'a Pool,
     kind: Kind,
-    /// The only cluster that it may go to.
+    /// The only cluster that the call may be sent to.
     cluster: Option<&'a ClusterId>,
     name: &'static str,
     started: Instant,
-    /// Copies handed to a connection.
+    /// Number of attempts handed to a connection.
     sent: &'a AtomicU32,
-    /// Those of them that certainly changed nothing.
+    /// Number of sent attempts that certainly changed nothing.
     definite: u32,
-    /// Those of them of which nobody knows what became.
+    /// Number of sent attempts with an unknown outcome.
     lost: u32,
-    /// An answer; that to the unmarked copy is not final while marked ones may be on their way.
+    /// The answer, if any. An answer to the first attempt is not final while resent attempts may be in flight.
     answered: Option<R>,
     is_final: bool,
-    /// The last refusal, and whether the refused copy was marked as resent.
+    /// The last refusal, and whether that attempt was marked as resent.
     refused: Option<(Refusal, bool)>,
     pub(super) attempts: Attempts,
     header: Option<Box<Header>>,
@@ -100,7 +100,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         }
     }
 
-    /// Copies that may have been applied: lost, or still in the air.
+    /// Number of attempts that may have been applied: lost or still in flight.
     fn undecided(&self) -> u32 {
         self.sent.load(Ordering::Relaxed) - self.definite
     }
@@ -110,7 +110,7 @@ impl<'a, R: Headed> Progress<'a, R> {
             || self.attempts.by_address.values().any(|attempt| attempt.reason.is_some())
     }
 
-    /// Whether every endpoint has shown that the credential is not for it, so that waiting cannot help.
+    /// Whether the credential matches none of the endpoints, so that retrying cannot help.
     pub(super) fn trusts_nobody(&self) -> bool {
         let is_untrusted = |address: &String| self.pool.at(address).is_untrusted();
         self.undecided() == 0
@@ -118,17 +118,17 @@ impl<'a, R: Headed> Progress<'a, R> {
             && self.attempts.by_address.keys().all(is_untrusted)
     }
 
-    /// Whether it is a write or a change of which no copy was lost.
+    /// Whether this is a write or admin call with no lost attempt.
     pub(super) fn may_end_not_applied(&self) -> bool {
         self.kind != Kind::Read && self.lost == 0
     }
 
-    /// After a refusal the copies in the air come first.
+    /// Whether another attempt may be sent. After a refusal, the attempts in flight must finish first.
     pub(super) fn may_send(&self) -> bool {
         self.refused.is_none() || self.undecided() == self.lost
     }
 
-    /// Takes in what became of one copy.
+    /// Records the outcome of one attempt.
     pub(super) fn take_in(&mut self, flight: Flight<R>) {
         let Flight { endpoint, was_sent, was_resent, result } = flight;
         let answer = match result {
@@ -136,7 +136,7 @@ impl<'a, R: Headed> Progress<'a, R> {
                 Ok(()) => {
                     endpoint.mark_good();
                     self.is_final = self.kind != Kind::Write || was_resent;
-                    // It counts as lost from here: only its answer is left, and that is kept.
+                    // Keep the answer, but count the attempt as lost from now on.
                     self.lost += 1;
                     self.note(endpoint.address(), None, STRAY.to_owned());
                     self.answered = Some(response);
@@ -158,19 +158,19 @@ impl<'a, R: Headed> Progress<'a, R> {
         self.take_answer(&endpoint, was_sent, was_resent, answer);
     }
 
-    /// Takes in who has carried a copy out; an error if it was not meant for that cluster.
+    /// Records which node executed an attempt. Fails if the node belongs to the wrong cluster.
     fn observe(&self, endpoint: &Endpoint, response: &R) -> Result<(), String> {
         let header = response.header().map(Header::from).unwrap_or_default();
         self.pool.observe(endpoint, &header, true)?;
         if let Some(error) = self.pool.other_cluster(self.cluster) {
-            // A node of an older release does not look at whom a call is for.
+            // Nodes of older releases do not check which cluster a call is meant for.
             return Err(error.to_string());
         }
         self.pool.learn(&header, response);
         Ok(())
     }
 
-    /// Takes in the answer to a copy that was not carried out, as far as one knows.
+    /// Records the answer to an attempt that is not known to have been executed.
     pub(super) fn take_answer(
         &mut self,
         endpoint: &Endpoint,
@@ -199,10 +199,10 @@ impl<'a, R: Headed> Progress<'a, R> {
         self.note(endpoint.address(), reason, message);
     }
 
-    /// The call's result, if what is known by now settles it.
+    /// Returns the call's result, if it is decided.
     pub(super) fn verdict(&mut self) -> Option<Result<R, Error>> {
         let other_cluster = self.pool.other_cluster(self.cluster);
-        // Nor can a copy do anything any more once the session is gone, or its whole cluster.
+        // An attempt can also have no further effect once its session or its cluster is gone.
         let is_forgotten = other_cluster.is_some()
             || self.refused.as_ref().is_some_and(|(r, _)| r.reach == Reach::Forgotten);
         if self.answered.is_some() && (self.is_final || self.undecided() == 1 || is_forgotten) {
@@ -216,7 +216,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         }
     }
 
-    /// Whether the last refusal settles the call.
+    /// Returns the call's error if the last refusal decides the call.
     fn refusal_stands(&mut self) -> Option<Error> {
         let (refusal, was_resent) = self.refused.as_ref()?;
         let reach = refusal.reach;
@@ -234,14 +234,14 @@ impl<'a, R: Headed> Progress<'a, R> {
         if is_hopeless && !is_in_flight { Some(self.unknown()) } else { None }
     }
 
-    /// Says of the endpoints with a copy in the air that they have not answered it.
+    /// Records that the endpoints with an attempt in flight have not answered.
     pub(super) fn note_silent(&mut self, in_flight: &BTreeSet<Arc<str>>) {
         for address in in_flight {
             self.note(address, None, SILENCE.to_owned());
         }
     }
 
-    /// Says what became of the last copy at an endpoint. Silence does not hide what became of one before.
+    /// Records the outcome of the last attempt at an endpoint. If it got no answer, the earlier outcome is kept too.
     fn note(&mut self, address: &str, mut reason: Option<String>, mut message: String) {
         if message == SILENCE
             && let Some(before) = self.attempts.by_address.remove(address)

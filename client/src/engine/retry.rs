@@ -1,5 +1,4 @@
-//! What calls, watches and uploads share as they go round the endpoints: the pause between rounds, and a record
-//! of the attempts.
+//! The retry state that calls, watches and uploads share: the pause between rounds, and a record of the attempts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,9 +7,9 @@ use super::answer::Answer;
 use super::endpoint::Endpoint;
 use crate::ground::{Attempt, Cause, Error};
 
-/// Pause after all endpoints have failed once; doubles from round to round.
+/// Pause after all endpoints have failed once. Doubles with each round.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// Longest pause between rounds: about an election, after which a leader can be found.
+/// Longest pause between rounds: about the duration of an election.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// The pause after a round, counted from 0. It has jitter, so that clients that failed together do not return

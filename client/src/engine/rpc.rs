@@ -1,4 +1,4 @@
-//! The calls of the wire API as types, so that one engine can send any of them.
+//! The gRPC calls as types, so that one engine can send any of them.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use super::cluster_id::{ClusterId, meant_for};
 use super::endpoint::Connection;
 use super::pipeline::Pipeline;
 
-/// The result of sending one copy of a call.
+/// The result of one attempt.
 type Sent<C> = Result<Response<<C as Call>::Response>, Status>;
 
-/// A request that is sent as it is.
+/// A request that can be sent to a node.
 pub(crate) trait Call: prost::Message + Numbered + Clone + Send + Sync + 'static {
     type Response: Headed;
     /// Name for messages, as `service.call`.
@@ -23,7 +23,7 @@ pub(crate) trait Call: prost::Message + Numbered + Clone + Send + Sync + 'static
     const HAS_PARTS: bool = false;
     fn send(channel: Channel, request: Request<Self>) -> impl Future<Output = Sent<Self>> + Send;
 
-    /// Sends it on the stream that many calls share; None if it goes by itself.
+    /// Sends the request on the shared stream. Returns `None` if it must be sent separately.
     fn send_piped(
         &self,
         _: &Pipeline,
@@ -34,7 +34,7 @@ pub(crate) trait Call: prost::Message + Numbered + Clone + Send + Sync + 'static
     }
 }
 
-/// Sends a request that is of use for so long, and meant for this cluster if one is given.
+/// Sends a request with a timeout, bound to `cluster` if one is given.
 pub(crate) async fn send<C: Call>(
     connection: &Connection,
     request: C,
@@ -49,12 +49,12 @@ pub(crate) async fn send<C: Call>(
     Ok(C::send(connection.channel.clone(), request).await?.into_inner())
 }
 
-/// A request that is carried out at most once for each seq of its session.
+/// A request that is executed at most once per seq of its session.
 pub(crate) trait Write: Call {
     fn set_context(&mut self, context: proto::WriteContext);
 }
 
-/// A response, all of which begin with a header.
+/// A response. Every response begins with a header.
 pub(crate) trait Headed: Numbered + Send + 'static {
     fn header(&self) -> Option<&proto::ResponseHeader>;
 }
@@ -64,7 +64,7 @@ pub(crate) trait Part: Headed {
     fn is_last(&self) -> bool;
 }
 
-/// A stream of which the first part has come.
+/// A stream whose first part has arrived.
 pub(crate) struct Opened<R> {
     pub(super) first: R,
     pub(super) rest: Streaming<R>,
@@ -95,7 +95,7 @@ impl<R: Part> Headed for Opened<R> {
     }
 }
 
-// Implements the traits above for one call of the definitions. Other streams have code of their own.
+// Implements the traits above for one gRPC call. Other kinds of stream are implemented by hand.
 macro_rules! call {
     (stream $($rest:tt)*) => {};
     ($kind:ident $path:literal $name:literal $server:ident::$service:ident $module:ident::$client:ident

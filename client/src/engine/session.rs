@@ -1,21 +1,20 @@
-//! Sessions, in which each write is carried out at most once.
+//! Client sessions, which ensure that each write is executed at most once.
 //!
-//! A session numbers its writes. The cluster keeps the outcome of every number not below
-//! `first_incomplete`, and so can answer a copy of a write that it has already carried out.
+//! A session gives each write a sequence number (seq). The cluster keeps the outcome of every seq from
+//! `first_incomplete` on, so it can answer a retry of a write that it has already executed.
 //!
 //! Invariants:
-//! - A seq is given out once, and `first_incomplete` is the lowest seq whose write is still worked
-//!   on: neither answered to its caller (an unknown outcome is an answer) nor given up by it. Once
-//!   a later write has told the cluster so, copies that are still on their way are refused. Only a
-//!   write that goes through the log tells it; so the writes after one that may have left copies
-//!   behind are marked as resent, until one of them is answered.
-//! - At most [`UNDECIDED_MAX`] seqs lie between `first_incomplete` and the next one.
-//! - A write is begun only if its session outlives the longest time that the write can take. That
-//!   is counted on CLOCK_BOOTTIME from before the first transmission of the last call that
-//!   certainly counted as use (opening or keeping the session; an answer to a write need not have
-//!   come through the log). The cluster's clock is never faster than ours by more than the margin.
+//! - A seq is issued once. `first_incomplete` is the lowest seq whose write is still pending: it has neither returned
+//!   to its caller (even with an unknown outcome) nor been cancelled.
+//! - Once a later write has reported `first_incomplete`, the cluster refuses delayed attempts with a lower seq. Only a
+//!   write that goes through the log can report it. So after a write that may have left attempts in flight, later
+//!   writes are marked as resent until one of them is answered.
+//! - At most [`UNDECIDED_MAX`] seqs lie between `first_incomplete` and the next seq.
+//! - A write begins only if its session will outlive the write's maximum duration. The session's age is measured on
+//!   CLOCK_BOOTTIME, from before the last open or keep-alive call was first sent. Writes do not count, because they may
+//!   be answered without a log entry. The cluster's clock never runs faster than the client's by more than the margin.
 //! - A write that may have been sent is never moved to another session.
-//! - A session is used in the cluster that opened it only.
+//! - A session is used only in the cluster that opened it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,9 +30,9 @@ use super::pool::Pool;
 use super::progress::Kind;
 use crate::ground::{BootTime, Cause, Deadline, Error, locked, millis};
 
-/// Most writes of one session that are undecided at a time; the cluster refuses more.
+/// Maximum number of undecided writes in one session. The cluster refuses more.
 pub(crate) const UNDECIDED_MAX: u64 = 256;
-/// As many permits as there are undecided writes.
+/// One permit for each undecided write.
 const PERMITS: usize = 256;
 
 /// The session of a client and all its clones; opened when first needed.
@@ -42,7 +41,7 @@ pub(crate) struct Sessions {
     idle: Duration,
     // A std lock: held to read or replace a pointer.
     current: Mutex<Option<Arc<Session>>>,
-    // Whoever opens a session holds it meanwhile, across its call: the others wait for the result.
+    // Held while a session is being opened, so that other callers wait for the result.
     opening: tokio::sync::Mutex<()>,
 }
 
@@ -52,7 +51,7 @@ impl Sessions {
         Sessions { idle, current: Mutex::new(session), opening: tokio::sync::Mutex::new(()) }
     }
 
-    /// A session that outlives any write that begins now.
+    /// Returns a session that will outlive any write that begins now.
     pub(crate) async fn current(
         &self,
         pool: &Arc<Pool>,
@@ -71,12 +70,12 @@ impl Sessions {
         Ok(session)
     }
 
-    /// Takes the session away, to end it.
+    /// Takes the current session, so that the caller can close it.
     pub(crate) fn take(&self) -> Option<Arc<Session>> {
         locked(&self.current).take()
     }
 
-    /// Takes the session away if it is this one, and leaves it to lapse.
+    /// Stops using this session if it is the current one, and lets it expire.
     pub(crate) fn leave(&self, session: &Arc<Session>) {
         let mut current = locked(&self.current);
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
@@ -95,7 +94,7 @@ impl Sessions {
             return None;
         }
         if age >= session.idle / 3 && !session.is_being_kept.swap(true, Ordering::AcqRel) {
-            // Ends by its own deadline; nobody waits for it, as the session is still good.
+            // The task has its own deadline. It is not awaited, because the session is still usable.
             tokio::spawn(session.clone().keep(pool.clone()));
         }
         Some(session)
@@ -105,27 +104,27 @@ impl Sessions {
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: u64,
-    /// The cluster that opened it; none if the node did not say.
+    /// The cluster that opened the session, or `None` if the node did not report it.
     pub(crate) cluster: Option<ClusterId>,
     idle: Duration,
-    /// Before the first transmission of the last call that the cluster counted as use.
+    /// The time just before the last open or keep-alive call was first sent.
     used: Mutex<BootTime>,
     is_being_kept: AtomicBool,
-    /// The cluster has said that it does not know the session (any more).
+    /// Set once the cluster reports that it does not know the session.
     is_gone: AtomicBool,
     permits: Arc<Semaphore>,
     // A std lock: held for an insert or a removal, never across an await.
     window: Mutex<Window>,
-    /// Told whenever `first_incomplete` rises.
+    /// Notified whenever `first_incomplete` rises.
     moved: Notify,
 }
 
 #[derive(Debug)]
 struct Window {
     next: u64,
-    /// Seqs given out and not yet answered.
+    /// Seqs that are issued but not yet answered.
     open: BTreeSet<u64>,
-    /// Seqs below it may have left copies behind, and the cluster may not know that they are over.
+    /// Seqs below this may still have attempts in flight that the cluster does not yet know to refuse.
     strays_below: u64,
 }
 
@@ -160,18 +159,17 @@ impl Session {
         self.idle / 2
     }
 
-    /// Age of the last use up to which a write may begin: what its longest duration leaves of the
-    /// idle time, less a margin of 1 % and 10 ms for clocks that differ.
+    /// The maximum time since the last use at which a write may still begin. It is the idle time, less the longest
+    /// write and a margin of 1 % plus 10 ms for clock drift.
     fn age_max(&self) -> Duration {
         let margin = self.idle / 100 + Duration::from_millis(10);
         self.idle.saturating_sub(self.call_timeout_max()).saturating_sub(margin)
     }
 
-    /// The number of a new write; waits while too many are undecided.
+    /// Allocates a seq for a new write. Waits while too many writes are undecided.
     pub(crate) async fn allot(self: &Arc<Session>, deadline: Deadline) -> Result<Seq, Error> {
         let allot = async {
-            // Never closed, so the error cannot occur; a write without a permit would only wait
-            // below instead.
+            // The semaphore is never closed, so this cannot fail. Without a permit, the write would just wait below.
             let permit = self.permits.clone().acquire_owned().await.ok();
             loop {
                 let moved = self.moved.notified();
@@ -189,8 +187,8 @@ impl Session {
         })
     }
 
-    /// A new number, and if its write is to go through the log, the first incomplete one that it
-    /// tells the cluster at least.
+    /// Returns a new seq. If its write must go through the log, also returns the lowest `first_incomplete` that the
+    /// write will report.
     fn next_seq(&self) -> Option<(u64, Option<u64>)> {
         let mut window = locked(&self.window);
         let number = window.next;
@@ -231,7 +229,7 @@ impl Session {
             Err(error) if error.is_session_gone() || error.is_of_other_cluster() => {
                 self.mark_gone();
             }
-            // The session lapses unless a later attempt fares better; then a new one is opened.
+            // Unless a later keep-alive succeeds, the session expires and a new one is opened.
             Err(error) => {
                 tracing::debug!(session = self.id, %error, "cannot keep the session alive")
             }
@@ -239,26 +237,26 @@ impl Session {
         self.is_being_kept.store(false, Ordering::Release);
     }
 
-    /// No further write begins in this session.
+    /// Prevents new writes from using this session.
     pub(crate) fn mark_gone(&self) {
         self.is_gone.store(true, Ordering::Release);
     }
 }
 
-/// The number of one write, taken until the write is answered or given up.
+/// The seq of one write, held until the write is answered or cancelled.
 #[derive(Debug)]
 pub(crate) struct Seq {
     number: u64,
     session: Arc<Session>,
-    /// Set if all its copies go through the log: the first incomplete seq when it was given out.
+    /// `first_incomplete` at the time of allocation. Set only if all attempts go through the log.
     told: Option<u64>,
-    /// Whether none of its copies can be carried out from here on.
+    /// Whether no attempt of the write can be executed from now on.
     is_decided: bool,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Seq {
-    /// What a copy sent at this moment carries.
+    /// The write context for an attempt that is sent now.
     pub(crate) fn context(&self, resent: bool) -> proto::WriteContext {
         proto::WriteContext {
             session_id: self.session.id,
@@ -268,11 +266,11 @@ impl Seq {
         }
     }
 
-    /// The write is over, with a certain result; a seq that is only dropped leaves that open.
+    /// Marks the write as finished with a definite result. Merely dropping a seq leaves the result undecided.
     pub(crate) fn decide(mut self, was_carried_out: bool) {
         self.is_decided = true;
         if !was_carried_out {
-            // A node may have refused it by itself, and then the log knows nothing of it.
+            // A node may have refused the write without a log entry.
             self.told = None;
         }
     }
@@ -284,7 +282,7 @@ impl Drop for Seq {
     }
 }
 
-/// Opens a session. Repeating that does no harm: a session too many lapses by itself.
+/// Opens a session. Safe to retry, because an unused session expires.
 async fn open(pool: &Pool, idle: Duration, deadline: Deadline) -> Result<Session, Error> {
     let began = BootTime::now();
     let idle_ms = millis(idle);
@@ -304,7 +302,7 @@ fn not_sent(why: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    //! Numbering, and when a session is too old to begin a write in.
+    //! Tests of seq numbering, and of when a session is too old for a new write.
 
     use super::*;
     use crate::ground::ClientConfig;
@@ -340,8 +338,8 @@ mod tests {
         Ok(())
     }
 
-    // G4: whatever a write that was given up has left on its way, no later one is answered before
-    // the cluster knows to refuse it.
+    // G4: after a cancelled write, no later write is answered before the cluster knows to refuse the cancelled write's
+    // attempts.
     #[tokio::test]
     async fn writes_after_one_given_up_go_through_the_log() -> Result<(), Error> {
         let session = session(600 * SECOND);
@@ -349,12 +347,12 @@ mod tests {
         let given_up = allot(&session).await?;
         assert!(!given_up.context(false).resent);
         drop(given_up);
-        // The first one is still open, so this one cannot tell the cluster of the second.
+        // The first write is still pending, so this one cannot report that the second is over.
         let third = allot(&session).await?;
         assert!(third.context(false).resent);
         third.decide(true);
         first.decide(true);
-        // A refusal need not have come from the log.
+        // A refusal may not have gone through the log.
         let fourth = allot(&session).await?;
         assert!(fourth.context(false).resent);
         fourth.decide(false);
@@ -372,7 +370,7 @@ mod tests {
         let session = session(600 * SECOND);
         let first = allot(&session).await?;
         for _ in 2..=UNDECIDED_MAX {
-            // All the later ones are answered, and still the cluster keeps their outcomes.
+            // All later writes are answered, but the cluster still keeps their outcomes.
             drop(allot(&session).await?);
         }
         let error = session.allot(Deadline::after(Duration::from_millis(20))).await;
@@ -385,7 +383,7 @@ mod tests {
         Ok(())
     }
 
-    // G4: a write ends before its session could.
+    // G4: a write ends before its session can expire.
     #[tokio::test]
     async fn old_session_is_not_used_for_a_new_write() {
         let pool = Arc::new(Pool::new(Arc::new(ClientConfig::new(Vec::<String>::new())), None));

@@ -1,17 +1,17 @@
-//! Time that also runs while the machine is suspended.
+//! A clock that keeps running while the machine is suspended.
 //!
-//! Leases and sessions end by the cluster's clock, which does not stop when a laptop lid closes.
-//! `std::time::Instant` and tokio's timers read CLOCK_MONOTONIC, which on Linux stands still in
-//! suspend (`clock_gettime(2)`); everything here reads CLOCK_BOOTTIME instead. Timers of this crate
-//! are tokio's, so they may fire late by the length of a suspend: whoever wakes compares
-//! [`BootTime::now`] with its deadline first, and sleeps in short steps.
+//! Leases and sessions expire by the cluster's clock, which does not stop when a laptop lid closes.
+//! `std::time::Instant` and tokio's timers use CLOCK_MONOTONIC, which on Linux stops during suspend
+//! (`clock_gettime(2)`). This module uses CLOCK_BOOTTIME instead. The crate's timers are still tokio's, so a suspend
+//! can delay them. Tasks therefore sleep in short steps, and compare [`BootTime::now`] with their deadline when they
+//! wake.
 
 use std::ops::Add;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-// Elsewhere CLOCK_MONOTONIC is the nearest thing; on macOS it runs through sleep.
+// Other systems fall back to CLOCK_MONOTONIC, which on macOS keeps running during sleep.
 #[cfg(target_os = "linux")]
 const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]

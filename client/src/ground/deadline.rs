@@ -1,4 +1,4 @@
-//! When a call must be over.
+//! Call deadlines.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use tokio::time::Instant;
 use super::boottime::BootTime;
 use super::config::CALL_TIMEOUT_MAX;
 
-/// Longest sleep before the clock that runs through suspend is looked at again.
+/// Longest sleep between checks of CLOCK_BOOTTIME, which keeps running during suspend.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The end of a call, on tokio's clock (for its timers) and on CLOCK_BOOTTIME (so that a call that
-/// slept through a suspend sends nothing afterwards).
+/// A call's deadline on two clocks: tokio's, for timers, and CLOCK_BOOTTIME, so that a call that expired during a
+/// suspend sends nothing afterwards.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     timer: Instant,
@@ -27,7 +27,7 @@ impl Deadline {
         Deadline { timer, boot, reach_by: None }
     }
 
-    /// This deadline, for a call that gives up after `timeout` if no node can be reached.
+    /// Returns this deadline, changed to give up after `timeout` if no node can be reached.
     pub(crate) fn reaching_within(self, timeout: Duration) -> Deadline {
         Deadline { reach_by: Some(Instant::now() + timeout.min(CALL_TIMEOUT_MAX)), ..self }
     }
@@ -44,7 +44,7 @@ impl Deadline {
         Deadline { timer: self.timer.min(other.timer), boot: self.boot.min(other.boot), ..self }
     }
 
-    /// What is left, zero once the deadline has passed on either clock.
+    /// The remaining time, or zero once the deadline has passed on either clock.
     pub(crate) fn remaining(self) -> Duration {
         let timer = self.timer.saturating_duration_since(Instant::now());
         timer.min(self.boot.since(BootTime::now()))

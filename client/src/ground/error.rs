@@ -20,15 +20,15 @@ pub enum Error {
         reason: String,
         /// The class of the reason.
         code: Code,
-        /// A message for people: what was refused, and what to do.
+        /// A human-readable message: what was refused, and what to do.
         message: String,
-        /// The details of the message by name: values, limits, the current holder.
+        /// The details of the message as named fields, such as values, limits or the current holder.
         fields: BTreeMap<String, String>,
         /// The node that refused it.
         header: Option<Box<Header>>,
     },
-    /// The write was definitely not applied, although no node refused it: it reached no node, or every node
-    /// that received it answered that it did not carry it out. Safe to repeat.
+    /// The write was definitely not applied, although no node refused it. Either it reached no node, or every node that
+    /// received it answered that it had not executed it. Safe to retry.
     #[error("not applied: {cause}")]
     NotApplied {
         /// What happened at each endpoint.
@@ -144,7 +144,7 @@ impl Error {
         Error::Refused { reason: reason.to_owned(), code, message, fields, header: None }
     }
 
-    /// The error of a write that failed with `self` in a call that had to come before it.
+    /// Converts the error of a preparatory call into the error of the write that was therefore never sent.
     pub(crate) fn before_sending(self) -> Error {
         if let Error::Unavailable { cause, header } = self {
             return Error::NotApplied { cause, header };
@@ -163,32 +163,31 @@ impl Error {
         }
     }
 
-    /// Whether the cluster said that it does not know the session (any more).
+    /// Whether the cluster reported that it does not know the session.
     pub(crate) fn is_session_gone(&self) -> bool {
         matches!(self.reason(), Some("SESSION_EXPIRED" | "UNKNOWN_SESSION"))
     }
 
-    /// Whether the call belongs to a cluster that the client does not talk to (any more).
+    /// Whether the call belongs to a cluster other than the client's current one.
     pub(crate) fn is_of_other_cluster(&self) -> bool {
         self.reason() == Some("OTHER_CLUSTER")
     }
 
-    /// Whether a node said that it does not know the session any more, of a write that may have been applied
-    /// before.
+    /// Whether a node reported the session as lost, for a write that may already have been applied.
     pub(crate) fn tells_of_lost_session(&self) -> bool {
         let attempts = self.cause().map_or(&[][..], |cause| &cause.attempts);
         attempts.iter().any(|attempt| attempt.reason.as_deref().is_some_and(is_lost_session))
     }
 
-    /// A node answered a write without saying what came of it: a fault of the node.
+    /// The error for a write response that contains no outcome, which is a fault of the node.
     pub(crate) fn malformed(name: &str, header: Option<&proto::ResponseHeader>) -> Error {
         let summary = format!("the answer to {name} contains no outcome");
         let header = header.map(|header| Box::new(Header::from(header)));
         Error::OutcomeUnknown { cause: Cause { summary, attempts: Vec::new() }, header }
     }
 
-    /// Whether any node answered, even if only that it could not carry out the call. This tells a cluster
-    /// that cannot commit (true) from an unreachable one (false).
+    /// Whether any node answered, even if only to say that it could not execute the call. Distinguishes a cluster that
+    /// cannot commit (true) from an unreachable one (false).
     #[must_use]
     pub fn has_answer(&self) -> bool {
         let is_answered = |attempt: &Attempt| attempt.reason.is_some();
@@ -216,14 +215,14 @@ impl fmt::Display for Cause {
     }
 }
 
-/// What happened to the last copy of a call at one endpoint.
+/// The outcome of a call's last attempt at one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
     /// The address of the endpoint, as `host:port`.
     pub endpoint: String,
     /// The reason given by the node, such as `NO_LEADER`; `None` if it did not answer.
     pub reason: Option<String>,
-    /// A message for people.
+    /// A human-readable message.
     pub message: String,
 }
 

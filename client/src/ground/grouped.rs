@@ -1,6 +1,6 @@
-//! Counts and sizes for people.
+//! Formats counts and sizes for messages.
 
-/// Spells a whole number with its digits in groups of three: `1,048,576`.
+/// Formats an integer with thousands separators: `1,048,576`.
 pub(crate) fn grouped(number: impl ToString) -> String {
     let digits = number.to_string();
     let mut text = String::new();

@@ -1,24 +1,24 @@
-//! Keeps a lease with a grace attached to a node, and its holder aware of what that allows.
+//! Attaches a lease with a grace period to a node, and tracks how long the holder may rely on it.
 //!
-//! A node to which a lease is attached shrinks it to the grace once the connection breaks. That must
-//! not find a holder that believes in its lease. So the holder sends a message a few times in each
-//! grace, and the node answers every one: a message that was answered was sent before the node saw
-//! any break. From the moment before it was sent the holder counts the grace, less the margin.
+//! When the connection breaks, the node shortens an attached lease to its grace period. The holder must stop relying on
+//! the lease before it expires. It therefore sends several messages per grace period, and the node answers each one. An
+//! answer proves that the message was sent before the node saw a break. The holder then counts down the grace period,
+//! less a margin, from just before it sent that message.
 //!
-//! A node can shrink the lease only by the last renewal, and only if it was told of it. So a holder
-//! whose connection has broken renews first. With that it is free: no node knows of that renewal,
-//! and the count of the grace ends. It starts again when the renewal is told to another node.
+//! A node can shorten the lease only if it was told of the latest renewal. So after a broken connection, the holder
+//! first renews the lease. No node knows of that renewal, so the countdown stops. It restarts when the holder reports
+//! the renewal to another node.
 //!
-//! In between no node would see it go, so it renews for the grace alone, as often as that asks for,
-//! until another node has answered; then for the full time.
+//! While the lease is detached, no node would notice the holder's death. The holder therefore renews only for the grace
+//! period, as often as needed. Once another node has answered, it renews for the full TTL again.
 //!
 //! Invariants:
-//! - A lease has its full time only before it was ever attached, or while a node answers that can
-//!   shrink it; but for a renewal that was on its way as the connection broke.
-//! - A renewal is told to one node only, and to none once a stream has ended to which it was told.
-//! - The count of the grace begins before a node is told, and only an answer on the same stream, or a
-//!   renewal that no node was told of, moves its end.
-//! - A node that stops says so, and shrinks nothing: then the count ends as well.
+//! - A lease has its full TTL only before it is first attached, or while a node that can shorten it is answering. The
+//!   exception is a renewal that was in flight when the connection broke.
+//! - A renewal is reported to only one node, and is not reported again after that stream ends.
+//! - The countdown starts before a renewal is reported. Only an answer on the same stream, or an unreported renewal,
+//!   extends it.
+//! - A node that shuts down tells the holder and does not shorten the lease. The countdown then stops too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,12 +34,12 @@ use super::renewal::{Held, Span, pause};
 use crate::engine::{Answer, Endpoint, meant_for, stub};
 use crate::ground::BootTime;
 
-/// So many messages are sent in each grace, one and a half of which may be lost to a hiccup before
-/// the holder goes elsewhere, with more than half of the grace to do so.
+/// Messages sent per grace period. The holder tolerates a stall of one and a half intervals before it switches nodes,
+/// which leaves more than half of the grace period for the switch.
 const MESSAGES_PER_GRACE: u32 = 8;
-/// Part of the grace after which a node that does not answer is left.
+/// The holder leaves a node that has not answered for the grace period divided by this number.
 const SILENCE_SHARE: u32 = 4;
-/// How many messages may wait for the connection.
+/// Maximum number of messages queued for the connection.
 const AHEAD_MAX: usize = 16;
 
 /// Runs until the lease is lost.
@@ -56,25 +56,25 @@ pub(super) async fn keep(held: Arc<Held>) {
 struct Attachment {
     held: Arc<Held>,
     renewed: watch::Receiver<u64>,
-    /// The last renewal that any node was told of.
+    /// The last renewal reported to any node.
     told: Option<u64>,
-    /// Where the last stream was, to try others first.
+    /// The address of the last stream. Other endpoints are tried first.
     last: Option<Arc<str>>,
 }
 
-/// A stream to a node, and when the messages were sent that it has not answered.
+/// A stream to a node, with the send times of its unanswered messages.
 struct Link {
     messages: mpsc::Sender<proto::AttachLeaseRequest>,
     unanswered: VecDeque<BootTime>,
 }
 
-/// How a stream came to its end.
+/// How a stream ended.
 enum Ended {
-    /// The node was not told of anything.
+    /// Nothing was sent to the node.
     Unused,
-    /// The node stops, and will not shrink the lease.
+    /// The node is shutting down and will not shorten the lease.
     Stopping,
-    /// Perhaps the node has seen it too.
+    /// The stream broke, and the node may have noticed.
     Broken,
 }
 
@@ -95,7 +95,7 @@ impl Attachment {
         }
     }
 
-    /// All endpoints, those that failed lately behind the others, the last one last of all.
+    /// Returns all endpoints: healthy ones first, then recently failed ones, then the one last used.
     fn in_order(&self) -> Vec<Arc<Endpoint>> {
         let mut endpoints = self.held.client.pool().in_order();
         endpoints.sort_by_key(|endpoint| {
@@ -104,7 +104,7 @@ impl Attachment {
         endpoints
     }
 
-    /// Has the lease renewed for its grace, and waits for a renewal that no node was told of.
+    /// Switches to renewing for the grace period only, and waits for a renewal not yet reported to any node.
     async fn renew_untold(&mut self) {
         self.held.span.send_replace(Span::Grace);
         let told = self.told;
@@ -114,7 +114,7 @@ impl Attachment {
         }
     }
 
-    /// Attaches the lease to one node, and stays there for as long as that works.
+    /// Attaches the lease to one node until the stream fails.
     async fn attach(&mut self, endpoint: &Arc<Endpoint>) -> Ended {
         let silence = self.held.grace / SILENCE_SHARE;
         let Some(Ok(connection)) = within(silence, endpoint.connection()).await else {
@@ -143,14 +143,14 @@ impl Attachment {
         let is_foreign =
             matches!(&answer, Answer::Elsewhere { reason, .. } if reason == "OTHER_CLUSTER");
         match self.held.client.pool().hear(endpoint, answer) {
-            // It knows nothing of the lease, nor of what its own cluster does about it.
+            // A node of another cluster cannot say what the lease's own cluster will do with it.
             Answer::Elsewhere { .. } if is_foreign => Ended::Broken,
             Answer::Elsewhere { .. } => Ended::Stopping,
             Answer::Refused(_) | Answer::Unknown { .. } | Answer::NotSent { .. } => Ended::Broken,
         }
     }
 
-    /// Tells the node of the last renewal; false if the connection takes nothing any more.
+    /// Reports the latest renewal to the node. Returns false if the stream is full or closed.
     fn tell(&mut self, link: &mut Link) -> bool {
         let renewal = *self.renewed.borrow_and_update();
         let Held { client, lease, grace, expiry, .. } = &*self.held;
@@ -167,8 +167,8 @@ impl Attachment {
         link.messages.try_send(message).is_ok()
     }
 
-    /// Goes on telling, until the stream ends or the node is silent for too long; gives the stream's
-    /// last word, if it had one.
+    /// Keeps reporting until the stream ends or the node is silent for too long. Returns the stream's error status, if
+    /// any.
     async fn stay(
         &mut self,
         link: &mut Link,
@@ -205,7 +205,7 @@ impl Attachment {
     }
 }
 
-/// The future's result, unless it takes longer.
+/// Returns the future's result, or `None` on timeout.
 async fn within<F: Future>(span: Duration, future: F) -> Option<F::Output> {
     tokio::time::timeout(span, future).await.ok()
 }

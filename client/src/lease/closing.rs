@@ -1,8 +1,8 @@
-//! Closing a lease in the background, also if the program ends before that is done.
+//! Closes a lease in the background, even if the program exits first.
 //!
-//! The model: a task closes the lease, and [`Client::close`](crate::Client::close) waits for it. A runtime that
-//! shuts down drops its tasks and its connections. The task then closes the lease as it is dropped, on a thread
-//! and a connection of its own.
+//! A task closes the lease, and [`Client::close`](crate::Client::close) waits for that task. A runtime that shuts down
+//! drops its tasks and connections. In that case the task closes the lease while it is dropped, using a new thread and
+//! a new connection.
 
 use std::io;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use super::expiry::Loss;
 use super::holder::LeaseHolder;
 use crate::ground::{BootTime, Error};
 
-/// How long all leases of a client together may delay the end of its runtime: enough for an election.
+/// Maximum total time for which a client's leases may delay runtime shutdown. Long enough for an election.
 const EXIT_MAX: Duration = Duration::from_secs(2);
 
-/// A lease that its holder has ended, and that the cluster has yet to end.
+/// A lease that its holder has given up, but that the cluster has not ended yet.
 struct Closing {
     holder: LeaseHolder,
-    /// When the task began to run. Time that it has spent on a silent cluster counts towards [`EXIT_MAX`].
+    /// When the task started. Time spent waiting for an unresponsive cluster counts towards [`EXIT_MAX`].
     began: Option<BootTime>,
     is_done: bool,
     _awaited: watch::Receiver<()>,
@@ -47,7 +47,7 @@ impl Closing {
         closed.map(drop).inspect_err(|error| self.log(error))
     }
 
-    /// Blocks until the cluster has ended the lease, or the time for the exit is over.
+    /// Blocks until the cluster has ended the lease or the exit timeout expires.
     fn close_at_exit(&self) -> io::Result<()> {
         let held = &self.holder.held;
         let exit = held.client.exit_began();

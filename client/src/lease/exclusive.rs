@@ -1,16 +1,16 @@
-//! Creating a value by a callback that runs in one place of the cluster at a time.
+//! Exclusive create: creates a value with a callback that only one caller in the cluster runs at a time.
 //!
-//! The model: a caller asks for the right to create. It is told the value, or has the right, or stands in
-//! line; then it watches the key, and is told the value when there is one, or that it is its turn. Whoever
-//! has the right runs the callback, renews the right meanwhile, and writes what the callback made under the
-//! right's token. If it dies, the cluster gives the right to the next in line.
+//! A caller asks for the right to create a value. It gets the existing value, the right, or a place in the queue. A
+//! queued caller watches the key until the value appears or its turn comes. The caller with the right runs the
+//! callback, renews the right meanwhile, and writes the result under the right's token. If it dies, the cluster passes
+//! the right to the next caller in the queue.
 //!
 //! Invariants:
-//! - The callback runs only with the right, which is counted as a lease is (`lease`): from before the first
-//!   transmission of the call that gave it, less a margin. The callback is told when it is lost.
-//! - What the callback made is written only if the right is still this caller's when the write is applied:
-//!   that is for the cluster to decide, not for a clock.
-//! - A caller that goes away gives up its place, unless it dies: then its time runs out.
+//! - The callback runs only with the right. The right is timed like a lease (`lease`): from before the granting call
+//!   was first sent, less a margin. The callback is notified when the right is lost.
+//! - The callback's result is written only if this caller still has the right when the write is applied. The cluster
+//!   decides this, not a clock.
+//! - A caller that cancels gives up its place in the queue. If it dies, its place expires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::api::{Change, Created, Event, State, Watch, WatchFilter, WatchOptions
 use crate::engine::Client;
 use crate::ground::{BootTime, Deadline, Error, millis};
 
-/// Shortest wait that the cluster takes.
+/// Shortest wait that the cluster accepts.
 const WAIT_MIN: Duration = Duration::from_millis(10);
 
 /// Options of an exclusive create. Start from [`ExclusiveOptions::default`].
@@ -52,7 +52,7 @@ pub enum ExclusiveError<E> {
     /// Other callers held the right during the whole waiting time; this caller wrote nothing.
     #[error("another caller was still creating the value after {0:?}")]
     Waited(Duration),
-    /// The callback failed; nothing was written, and the next caller in line gets the right.
+    /// The callback failed. Nothing was written, and the next caller in the queue gets the right.
     #[error("{0}")]
     Callback(E),
 }
@@ -64,8 +64,8 @@ pub struct Creator {
 }
 
 impl Creator {
-    /// The token of the right. It rises with each new creator of a value, so that effects of an earlier
-    /// callback that arrive late can be recognised.
+    /// The token of the right. It increases with each new creator of a value, so that late effects of an earlier
+    /// callback can be recognised.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.right.token
@@ -77,17 +77,19 @@ impl Creator {
         self.right.expiry.loss().is_none()
     }
 
-    /// Waits until the right is lost, and returns why: [`Loss::Expired`] if it was not renewed in time, so
-    /// that another caller may get it; [`Loss::Ended`] if the cluster ended it, for example because the
-    /// value now exists; [`Loss::Closed`] once the callback has returned. Like
-    /// [`LeaseHolder::lost`](crate::LeaseHolder::lost), it returns before the cluster can give the right to
+    /// Waits until the right is lost, and returns why:
+    /// - [`Loss::Expired`]: it was not renewed in time, so another caller may get it.
+    /// - [`Loss::Ended`]: the cluster ended it, for example because the value now exists.
+    /// - [`Loss::Closed`]: the callback has returned.
+    ///
+    /// Like [`LeaseHolder::lost`](crate::LeaseHolder::lost), this returns before the cluster can give the right to
     /// another caller.
     pub async fn lost(&self) -> Loss {
         self.right.expiry.lost().await
     }
 }
 
-/// A creator, for its callback and its renewals.
+/// A creator's state, shared by its callback and its renewal task.
 #[derive(Debug)]
 struct Right {
     key: Key,
@@ -96,7 +98,7 @@ struct Right {
     expiry: Expiry,
 }
 
-/// A key, and the client to make calls about it with.
+/// A key, and the client used to access it.
 #[derive(Debug, Clone)]
 struct Key {
     client: Client,
@@ -105,20 +107,21 @@ struct Key {
 }
 
 impl State {
-    /// Returns the value of a key, or writes the one that `create` returns. Only one caller in the whole
-    /// cluster runs `create` at a time. The callers get the right to create in the order in which they
-    /// asked, and a background task renews it. If `create` fails, or its caller dies or is cut off, the
-    /// next caller gets the right and runs its own `create`; [`Creator::lost`] tells a running `create`
-    /// that it has lost the right. All waiting callers get the value once it is written. Ordinary writes do
-    /// not wait for the right, and win.
+    /// Returns the value of a key, or writes the one that `create` returns. Only one caller in the whole cluster runs
+    /// `create` at a time.
     ///
-    /// Dropping the future gives up the right, or the place in line.
+    /// Callers get the right to create in the order in which they asked, and a background task renews it. If `create`
+    /// fails, or its caller dies or is cut off, the next caller gets the right and runs its own `create`.
+    /// [`Creator::lost`] tells a running `create` that it has lost the right. All waiting callers get the value once it
+    /// is written. Ordinary writes do not wait for the right, and take precedence.
+    ///
+    /// Dropping the future gives up the right, or the place in the queue.
     ///
     /// # Errors
     /// [`ExclusiveError::Callback`] with the error of `create`. [`ExclusiveError::Waited`] after
-    /// [`ExclusiveOptions::wait`]. [`ExclusiveError::Call`] with the error of a write; refused as
-    /// `CREATION_LOST` if the right was lost before any value was written, as `TOO_MANY_CREATORS` if 1,000
-    /// callers are in line, and as `OUT_OF_BOUNDS` if an option is out of range.
+    /// [`ExclusiveOptions::wait`]. [`ExclusiveError::Call`] with the error of a write; refused as `CREATION_LOST` if
+    /// the right was lost before any value was written, as `TOO_MANY_CREATORS` if 1,000 callers are queued, and as
+    /// `OUT_OF_BOUNDS` if an option is out of range.
     pub async fn create_exclusive<B, E, F>(
         &self,
         object: i64,
@@ -142,7 +145,7 @@ impl State {
         let made = match create(creator).await {
             Ok(made) => made,
             Err(error) => {
-                // Here and not in the background: a program may end with this error.
+                // Release now rather than in the background, because the program may exit on this error.
                 tenure.give_up().await;
                 return Err(ExclusiveError::Callback(error));
             }
@@ -159,7 +162,7 @@ enum Outcome {
     Right(Tenure),
 }
 
-/// The time of a creator; over when it is dropped.
+/// A guard for the right to create. Dropping it gives up the right.
 struct Tenure {
     right: Arc<Right>,
     renewals: tokio::task::JoinHandle<()>,
@@ -167,7 +170,7 @@ struct Tenure {
 }
 
 impl Tenure {
-    /// Lets the next in line have the right; left alone, it runs out.
+    /// Passes the right to the next caller in the queue. Otherwise it would have to expire.
     async fn give_up(&mut self) {
         self.right.expiry.end(Loss::Closed);
         let Right { key, token, ttl, .. } = &*self.right;
@@ -183,7 +186,7 @@ impl Drop for Tenure {
     }
 }
 
-/// A place in line, or the right; given up when it is dropped, unless there is nothing to give up.
+/// A place in the queue, or the right itself. Dropping it gives it up, unless it is already gone.
 struct Place {
     key: Key,
     token: u64,
@@ -208,7 +211,7 @@ impl Drop for Place {
     }
 }
 
-/// How a caller stands.
+/// A caller's status, as reported by the cluster.
 enum Status {
     Value(Created),
     Creating {
@@ -218,16 +221,16 @@ enum Status {
     Waiting {
         token: u64,
     },
-    /// It neither waits nor has the right, and there is no value (any more).
+    /// The caller is not queued and does not have the right, and the key has no value.
     Nothing,
 }
 
-/// What a watch shows to a caller that waits.
+/// What a waiting caller learns from its watch.
 enum Observed {
     Value(Created),
-    /// It may stand otherwise than before.
+    /// The caller's status may have changed.
     Turn,
-    /// The watch can show nothing any more.
+    /// The watch was compacted and cannot continue.
     Compacted,
 }
 
@@ -239,9 +242,9 @@ struct Caller {
 }
 
 impl Caller {
-    /// The value or the right; None if there was neither for too long.
+    /// Waits for the value or the right. Returns `None` on timeout.
     async fn wait(&self) -> Result<Option<Outcome>, Error> {
-        // Nobody has run a callback.
+        // No callback has run yet, so no value was written.
         self.wait_in_queue().await.map_err(|error| match error {
             Error::OutcomeUnknown { cause, header } | Error::Unavailable { cause, header } => {
                 Error::NotApplied { cause, header }
@@ -276,19 +279,19 @@ impl Caller {
                     let own = place.take().unwrap_or_else(|| self.place(token));
                     let ttl = ttl.min(self.options.ttl);
                     let expiry = Expiry::new(began + counted(ttl));
-                    // An answer that came too late for that is asked for again.
+                    // If the grant arrived after it had expired, ask again.
                     if expiry.loss().is_none() {
                         return Ok(Some(Outcome::Right(self.tenure(own, ttl, expiry, began))));
                     }
                     place = Some(own);
                 }
-                // Its place expires after `WAIT_MIN`, but it may get the right before that.
+                // The place expires after `WAIT_MIN`, but the caller may get the right before then.
                 Status::Waiting { token } if self.options.wait.is_zero() => {
                     place = Some(self.place(token));
                 }
                 Status::Waiting { token } => {
                     place.get_or_insert_with(|| self.place(token));
-                    // From here on nothing is missed, once it has been asked again how it stands.
+                    // Start the watch, then ask for the status again, so that no change is missed.
                     let Some(watching) = &mut watch else {
                         watch = Some(self.watch().await?);
                         continue;
@@ -311,7 +314,7 @@ impl Caller {
         Ok(None)
     }
 
-    /// A client for one call: it takes no longer than the wait, if there is one.
+    /// Returns a client for one call, with its timeout limited to the remaining wait, if any.
     fn client(&self) -> Key {
         if self.options.wait.is_zero() {
             return self.key.clone();
@@ -361,14 +364,14 @@ impl Caller {
         loop {
             let Change { revision, event } = match watch.next().await {
                 Ok(change) => change,
-                // The watch goes on as soon as there is a node; the deadline says for how long.
+                // The watch resumes once a node is reachable. The deadline bounds these retries.
                 Err(Error::Unavailable { .. }) => continue,
                 Err(error) if error.reason() == Some("COMPACTED") => {
                     return Ok(Observed::Compacted);
                 }
                 Err(error) => return Err(error),
             };
-            // The filter passes every name that begins with ours.
+            // The filter matches by prefix, so compare the full name.
             match event {
                 Event::StatePut { name, value, .. } if name == self.key.name => {
                     let mod_revision = revision;
@@ -402,7 +405,7 @@ impl Key {
         Key { client: self.client.with_timeout(timeout), ..self.clone() }
     }
 
-    /// Renews the right, or asks how a caller stands that waits.
+    /// Renews the right, or gets the status of a waiting caller.
     async fn keep(&self, token: u64) -> Result<Status, Error> {
         use proto::keep_creating_response::Outcome;
         let request = proto::KeepCreatingRequest {
@@ -468,7 +471,7 @@ async fn renew(right: Arc<Right>, mut began: BootTime) {
             status = key.keep(right.token) => status,
             _ = right.expiry.lost() => return,
         };
-        // The clock first: an answer that comes too late must not be looked at.
+        // Check the clock first: a late answer must be ignored.
         if right.expiry.loss().is_some() {
             return;
         }
@@ -484,7 +487,7 @@ async fn renew(right: Arc<Right>, mut began: BootTime) {
                 right.expiry.end(Loss::Ended);
                 return;
             }
-            // The right has gone with its cluster.
+            // The cluster was replaced, which ends the right.
             Err(error) if error.is_of_other_cluster() => {
                 right.expiry.end(Loss::Ended);
                 return;

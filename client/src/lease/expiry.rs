@@ -1,12 +1,14 @@
-//! The life of a lease, as its holder counts it.
+//! The holder's own view of when a lease expires.
 //!
-//! Two counts run on CLOCK_BOOTTIME, and the lease is lost when the first of them ends: from before
-//! the first transmission of the last renewal, for the lease's ttl; and, while a node can shrink the
-//! lease because it is attached there, from before the last message that this node has answered, for
-//! the grace. A renewal for the grace alone moves the end of the first count up, from the moment before it is
-//! sent. Each count is shorter than what the cluster counts by a margin of 1 % and 10 ms.
+//! Two deadlines are kept on CLOCK_BOOTTIME, and the lease is lost when the earlier one passes:
+//! - The renewal deadline is one TTL after the last renewal was first sent. A renewal for only the grace period brings
+//!   this deadline forward, before the renewal is sent.
+//! - The connection deadline is one grace period after the last answered message was sent. It applies only while the
+//!   lease is attached to a node, which can shorten it.
 //!
-//! Invariant: the clock is compared before anything else is done, and a loss is never taken back.
+//! Each deadline is earlier than the cluster's by a margin of 1 % plus 10 ms.
+//!
+//! Invariant: every operation checks the clock first, and a loss is permanent.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,9 +17,9 @@ use tokio::sync::watch;
 
 use crate::ground::{BootTime, locked};
 
-/// Longest sleep between two looks at the clock.
+/// Longest sleep between two checks of the clock.
 const TICK: Duration = Duration::from_millis(100);
-/// What a client's clock and the cluster's may differ by at any ttl; 1 % comes on top.
+/// Fixed allowance for the difference between the client's and the cluster's clocks. 1 % of the TTL is added.
 const MARGIN: Duration = Duration::from_millis(10);
 
 /// Why a lease ended.
@@ -25,19 +27,19 @@ const MARGIN: Duration = Duration::from_millis(10);
 pub enum Loss {
     /// As far as the holder can tell, it was not renewed in time.
     Expired,
-    /// The cluster ended it: the master was set inactive, or its installation opened another lease. Or
-    /// another cluster has replaced the one that granted it.
+    /// The cluster ended it, because the master was set inactive or its installation opened another lease. Also used
+    /// when the cluster that granted it was replaced.
     Ended,
     /// Its holder closed or dropped it.
     Closed,
 }
 
-/// How much of a lease its holder counts on.
+/// The part of a TTL that the holder may rely on.
 pub(super) fn counted(ttl: Duration) -> Duration {
     ttl.saturating_sub(ttl / 100).saturating_sub(MARGIN)
 }
 
-/// The life of one lease: how long it lasts by the holder's own count, and whether it is over.
+/// Tracks when one lease expires by the holder's clock, and whether it is lost.
 #[derive(Debug)]
 pub(super) struct Expiry {
     // A std lock: held for a comparison, never across an await.
@@ -47,16 +49,16 @@ pub(super) struct Expiry {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Status {
-    /// Where the count from the last renewal ends.
+    /// The renewal deadline.
     until: BootTime,
-    /// Where the count from the last proof of the connection ends, while a node can shrink the lease.
+    /// The connection deadline, set while a node can shorten the lease.
     graced: Option<BootTime>,
     /// Once set, never changed.
     loss: Option<Loss>,
 }
 
 impl Status {
-    /// The earlier of the two counts' ends.
+    /// The earlier of the two deadlines.
     fn end(&self) -> BootTime {
         self.graced.map_or(self.until, |graced| graced.min(self.until))
     }
@@ -77,27 +79,28 @@ impl Expiry {
         self.settle(&mut locked(&self.status), now)
     }
 
-    /// Moves the end, unless the lease is lost by `now`; returns whether it did.
+    /// Extends the renewal deadline, unless the lease is lost by `now`. Returns whether it is still live.
     pub(super) fn extend(&self, now: BootTime, until: BootTime) -> bool {
         self.if_live(now, |status| status.until = status.until.max(until))
     }
 
-    /// Moves the end up, unless it is sooner anyway or the lease is lost by `now`; returns whether it lives.
+    /// Brings the renewal deadline forward to at most `until`, unless the lease is lost by `now`. Returns whether it is
+    /// still live.
     pub(super) fn shorten(&self, now: BootTime, until: BootTime) -> bool {
         self.if_live(now, |status| status.until = status.until.min(until))
     }
 
-    /// From here on a node can shrink the lease, and has not before this count began.
+    /// Sets the connection deadline, if not yet set. Call this before a node is able to shorten the lease.
     pub(super) fn attach(&self, until: BootTime) {
         locked(&self.status).graced.get_or_insert(until);
     }
 
-    /// Moves the end of the connection's count, unless the lease is lost by `now`.
+    /// Extends the connection deadline, unless the lease is lost by `now`.
     pub(super) fn prove(&self, now: BootTime, until: BootTime) {
         self.if_live(now, |status| status.graced = status.graced.map(|graced| graced.max(until)));
     }
 
-    /// No node can shrink the lease as it is now, unless it is lost by `now`.
+    /// Clears the connection deadline, unless the lease is lost by `now`. Call this once no node can shorten the lease.
     pub(super) fn detach(&self, now: BootTime) {
         self.if_live(now, |status| status.graced = None);
     }
@@ -110,7 +113,7 @@ impl Expiry {
         });
     }
 
-    /// When the lease is lost if nothing is heard any more, or when it was lost.
+    /// When the lease will be lost if no further answer arrives, or when it was lost.
     pub(super) fn until(&self) -> BootTime {
         locked(&self.status).end()
     }
@@ -120,8 +123,7 @@ impl Expiry {
         self.wait(None, TICK).await.expect("only a loss ends this wait")
     }
 
-    /// As [`Expiry::lost`], while another task looks at the clock. A thousand waiters would spend much of their
-    /// time doing so.
+    /// Like [`Expiry::lost`], but relies on another task to check the clock. This keeps a thousand waiters cheap.
     pub(super) async fn found_lost(&self) -> Loss {
         self.wait(None, Duration::MAX).await.expect("only a loss ends this wait")
     }
@@ -141,8 +143,8 @@ impl Expiry {
             }
             let until = self.until();
             let left = at.map_or(until, |at| at.min(until)).since(now);
-            // The sender lives as long as `self`, so `changed` cannot fail; a time-out only means
-            // that it is time to look at the clock.
+            // The sender lives as long as `self`, so `changed` cannot fail. A timeout only means that the clock must be
+            // checked again.
             let _ = tokio::time::timeout(left.min(tick), told.changed()).await;
         }
     }
@@ -157,7 +159,7 @@ impl Expiry {
         is_live
     }
 
-    /// The one place where the clock is compared with the end.
+    /// The only place where the clock is compared with the deadline.
     fn settle(&self, status: &mut Status, now: BootTime) -> Option<Loss> {
         if status.loss.is_none() && now >= status.end() {
             status.loss = Some(Loss::Expired);
@@ -169,7 +171,7 @@ impl Expiry {
 
 #[cfg(test)]
 mod tests {
-    //! The count of a lease against the clock, at chosen moments.
+    //! Tests of lease expiry at chosen clock readings.
 
     use super::*;
 
@@ -188,9 +190,9 @@ mod tests {
         let end = start + Duration::from_secs(3600);
         let expiry = Expiry::new(end);
         assert_eq!(expiry.loss_at(start), None);
-        // The reply arrives at the very moment the lease ends, or later, before anyone looked.
+        // The reply arrives at or after the expiry, before the clock was checked.
         assert!(!expiry.extend(end, end + Duration::from_secs(3600)));
-        // The loss stays, even if the clock were read as earlier again.
+        // The loss is permanent, even if a later check passes an earlier time.
         assert_eq!(expiry.loss_at(start), Some(Loss::Expired));
         assert_eq!(expiry.until(), end);
     }
@@ -230,7 +232,7 @@ mod tests {
         assert!(expiry.until() <= BootTime::now());
     }
 
-    // M5: nobody need look for the loss to be told.
+    // M5: the loss is reported without a caller polling for it.
     #[tokio::test]
     async fn loss_is_told_when_the_clock_reaches_the_end() {
         let expiry = Expiry::new(BootTime::now() + Duration::from_millis(30));
@@ -239,7 +241,7 @@ mod tests {
         assert!(BootTime::now() >= expiry.until());
     }
 
-    // M5: a timer that is late does not make the loss late for whoever looks.
+    // M5: a direct check sees the loss even if the timer is late.
     #[tokio::test]
     async fn check_needs_no_timer() {
         let expiry = Expiry::new(BootTime::now());
@@ -261,7 +263,7 @@ mod tests {
         expiry.prove(start, later);
         expiry.prove(start, proof);
         assert_eq!(expiry.until(), later);
-        // What is proven too late revives nothing, and neither does letting go.
+        // Neither a late answer nor detaching revives the lease.
         expiry.prove(later, end);
         expiry.detach(start);
         assert_eq!(expiry.loss_at(start), Some(Loss::Expired));

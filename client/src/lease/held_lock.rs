@@ -1,6 +1,6 @@
-//! A lock that this program holds, and the lease under it.
+//! A lock that this program holds, and its lease.
 //!
-//! Invariant: a lock counts as lost before anything is sent that frees it.
+//! Invariant: a lock counts as lost before any request that frees it is sent.
 
 use tokio::runtime::Handle;
 
@@ -9,11 +9,11 @@ use super::holder::LeaseHolder;
 use crate::api::{Grant, LockFence};
 use crate::ground::{Applied, Error};
 
-/// A lock that this program holds. A background task keeps it, and logs a warning if it is lost.
+/// A lock that this program holds. A background task renews it, and logs a warning if it is lost.
 ///
-/// [`HeldLock::release`] frees it, and tells whether it was held to the end. Dropping it frees it in the
-/// background. [`Client::close`](crate::Client::close) waits for that, and so does the end of the runtime, for
-/// 2 s at most. After [`std::process::exit`] the lock stays taken until its ttl has passed.
+/// [`HeldLock::release`] frees it, and reports whether it was held to the end. Dropping it frees it in the background.
+/// [`Client::close`](crate::Client::close) waits for that, and runtime shutdown waits for at most 2 s. After
+/// [`std::process::exit`] the lock stays taken until its ttl has passed.
 #[derive(Debug)]
 pub struct HeldLock {
     name: String,
@@ -21,12 +21,12 @@ pub struct HeldLock {
     lease: LockLease,
 }
 
-/// A lease for one lock. It is closed when it is dropped, so that nobody waits for a caller that has gone.
+/// A lease for one lock. Dropping it closes it, so that waiters are not blocked by a caller that is gone.
 #[derive(Debug)]
 pub(super) struct LockLease {
     /// `None` only while it is being consumed.
     holder: Option<LeaseHolder>,
-    /// It may be dropped on a thread without a runtime.
+    /// Kept because the lease may be dropped on a thread without a runtime.
     runtime: Handle,
 }
 
@@ -54,13 +54,13 @@ impl HeldLock {
         LockFence { lock: self.name.clone(), token: self.grant.token }
     }
 
-    /// The lease that holds it: it says in time when the lock is lost.
+    /// The lease that holds the lock. It gives timely notice when the lock is lost.
     #[must_use]
     pub fn lease(&self) -> &LeaseHolder {
         self.lease.holder()
     }
 
-    /// Whether the lock is still held, as far as its lease tells. Only reads the clock and never waits.
+    /// Whether the lock's lease is still live. Only reads the clock and never waits.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.lease().is_live()
@@ -96,7 +96,7 @@ impl LockLease {
         self.holder.as_ref().expect("only consuming it takes the holder")
     }
 
-    /// Closes the lease. That goes on in the background if the future is dropped.
+    /// Closes the lease. Closing continues in the background if the future is dropped.
     pub(super) async fn close(mut self) -> Result<(), Error> {
         let holder = self.holder.take().expect("only consuming it takes the holder");
         let lease = holder.lease().id;

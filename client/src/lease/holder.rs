@@ -1,21 +1,20 @@
-//! A lease that renews itself, and says in time when it is lost.
+//! A lease that renews itself and gives timely notice when it is lost.
 //!
-//! The cluster gives a master's change sources to another one when its lease has run out by the
-//! cluster's clock. The holder must have stopped by then, also if it was cut off, suspended or
-//! stopped by a signal meanwhile. So it counts the lease by itself, and earlier:
+//! When a master's lease expires by the cluster's clock, the cluster gives its change sources to another master. The
+//! holder must have stopped by then, even if it was partitioned, suspended or stopped by a signal. So the holder
+//! computes its own, earlier expiry:
 //!
-//! - from *before the first transmission* of the renewal that succeeded, on CLOCK_BOOTTIME,
-//! - less a margin of 1 % and 10 ms, for clocks that run at different speeds,
-//! - and for a lease with a grace also from its connection's last sign of life (`attach`).
+//! - It counts on CLOCK_BOOTTIME, from *before the first transmission* of the last successful renewal.
+//! - It subtracts a margin of 1 % plus 10 ms for clock drift.
+//! - For a lease with a grace period, it also counts from the last answer on its connection (`attach`).
 //!
 //! Invariants:
-//! - Once the clock has reached the end so counted the lease is lost for good: whoever looks first
-//!   (a caller, the renewing task, a reply that comes in) compares the clock before anything else,
-//!   and the loss is never taken back. A late reply revives nothing.
+//! - Once the local expiry has passed, the lease is lost permanently. Callers, the renewal task and reply handling all
+//!   check the clock first, so a late reply cannot revive the lease.
 //! - No renewal is sent for a lease that was reported lost.
-//! - [`LeaseHolder::is_live`] is exact. [`LeaseHolder::lost`] wakes through tokio's timers, which
-//!   stand still while the machine is suspended and may fire late on a busy runtime: it looks at
-//!   the clock at least every 100 ms. Whatever must not happen without the lease is to check first.
+//! - [`LeaseHolder::is_live`] is exact. [`LeaseHolder::lost`] relies on tokio's timers, which stop during suspend and
+//!   may fire late on a busy runtime, so it checks the clock at least every 100 ms. Check the lease before any action
+//!   that requires it.
 
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
@@ -34,17 +33,17 @@ use crate::api::{AnyFence, Claimed, Grant, HeldBy, Instance, Lease, OpenedLease,
 use crate::engine::Client;
 use crate::ground::{Applied, BootTime, Deadline, Error};
 
-/// Shortest ttl that the cluster grants; it refuses shorter ones, and must get to see them.
+/// Shortest TTL that the cluster grants. A request for less must still reach the cluster, which refuses it.
 const TTL_MIN: Duration = Duration::from_millis(500);
 
-/// A live lease of a master. A background task renews it after every third of its ttl.
+/// A master's live lease. A background task renews it every third of its ttl.
 ///
-/// Dropping it stops the renewals, and the lease expires; [`LeaseHolder::close`] ends it at once.
+/// Dropping it stops the renewals, and the lease expires. [`LeaseHolder::close`] ends it at once.
 #[derive(Debug)]
 pub struct LeaseHolder {
     pub(super) held: Arc<Held>,
     renewals: JoinHandle<()>,
-    /// For a lease with a grace.
+    /// The attachment task, if the lease has a grace period.
     attachment: Option<JoinHandle<()>>,
 }
 
@@ -72,12 +71,12 @@ impl LeaseHolder {
         LeaseHolder::open_with_grace(client, name, instance, ttl, Duration::ZERO).await
     }
 
-    /// As [`LeaseHolder::open`], with a lease that ends early if this process dies or loses its connection:
-    /// within `grace` after a node has noticed it, instead of after the ttl. See
+    /// As [`LeaseHolder::open`], but the lease ends early if this process dies or loses its connection. It then ends
+    /// within `grace` after a node notices, instead of after the ttl. See
     /// [`Masters::open_lease_with_grace`](crate::Masters::open_lease_with_grace).
     ///
-    /// In return, a holder that reaches no node or no leader for almost as long as `grace` treats its lease
-    /// as lost. So choose a `grace` well above the length of an election and of short network failures.
+    /// The cost is that the holder treats its lease as lost if it reaches no node or no leader for almost `grace`. So
+    /// choose a `grace` well above the length of an election and of short network failures.
     ///
     /// # Errors
     /// As for any write; refused as `OUT_OF_BOUNDS` if `grace` is neither zero nor 500 ms to `ttl`.
@@ -91,7 +90,7 @@ impl LeaseHolder {
         LeaseHolder::open_as(client, Some((name, instance)), ttl, grace).await
     }
 
-    /// Opens a lease for locks alone, and keeps it alive. A `grace` of zero is none.
+    /// Opens a lease that holds only locks, and keeps it alive. A `grace` of zero means no grace period.
     ///
     /// # Errors
     /// As [`LeaseHolder::open_with_grace`].
@@ -106,24 +105,24 @@ impl LeaseHolder {
         }
     }
 
-    /// Opens the lease of a master, or one for locks.
+    /// Opens a lease for a master or for locks.
     async fn open_as(
         client: &Client,
         master: Option<(&str, &Instance)>,
         ttl: Duration,
         grace: Duration,
     ) -> Result<Opened, Error> {
-        // A session of its own, so that renewals never queue behind the program's writes.
+        // Use a separate session, so that renewals never queue behind the program's writes.
         let own = client.with_own_session();
         let deadline = Deadline::after(client.call_timeout());
-        // Of an attempt that may have been granted, whatever became of later ones.
+        // The error of an attempt that may have been granted. It takes precedence over later errors.
         let mut doubt: Option<Error> = None;
         loop {
             if let Err(error) = own.with_timeout(deadline.remaining()).open_session().await {
                 return Err(doubt.unwrap_or(error));
             }
             let began = BootTime::now();
-            // An answer that takes longer is of no use.
+            // The lease would have expired before a slower answer arrived.
             let timeout = deadline.remaining().min(ttl.max(TTL_MIN));
             let caller = own.with_timeout(timeout);
             let opened = match master {
@@ -206,8 +205,8 @@ impl LeaseHolder {
         self.held.expiry.lost().await
     }
 
-    /// The time at which the lease is lost unless it is renewed before (or, for a lease with a grace, its
-    /// connection is confirmed); for a lost lease, the time of the loss.
+    /// The time at which the lease will be lost unless it is renewed or, with a grace period, its connection is
+    /// confirmed. For a lost lease, the time of the loss.
     #[must_use]
     pub fn lost_at(&self) -> BootTime {
         self.held.expiry.until()
@@ -223,12 +222,11 @@ impl LeaseHolder {
         self.held.guard(sources.claim(self.held.lease.id, change_source)).await
     }
 
-    /// Waits in line for a change source, first come, first served, and claims it. Waits as long as the
-    /// lease is live, even while no node can be reached or the cluster has no leader.
+    /// Queues for a change source, first come, first served, and claims it. Waits as long as the lease is live, even
+    /// while no node can be reached or the cluster has no leader.
     ///
-    /// Dropping the future leaves the line, and releases the change source if it was granted at the same
-    /// moment. So do not claim the same change source, or another one of its group, by other means in the
-    /// meantime.
+    /// Dropping the future leaves the queue, and releases the change source if it was granted at the same moment. So do
+    /// not claim the same change source, or another in its group, by other means in the meantime.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as
@@ -237,8 +235,8 @@ impl LeaseHolder {
         queue::wait(&self.held, Source(change_source)).await
     }
 
-    /// Waits until a lock is free, first come, first served, and holds it under this lease. Dropping the
-    /// future leaves the line. [`Locks::hold`](crate::Locks::hold) opens a lease for one lock.
+    /// Waits until a lock is free, first come, first served, and holds it under this lease. Dropping the future leaves
+    /// the queue. [`Locks::hold`](crate::Locks::hold) opens a lease for one lock.
     ///
     /// # Errors
     /// As [`Locks::hold`](crate::Locks::hold).
@@ -263,7 +261,7 @@ impl LeaseHolder {
         self.held.guard(request.acquire(&self.held.client(), self.held.lease.id, waits)).await
     }
 
-    /// Waits for a lock for which the lease was in line at this revision.
+    /// Waits for a lock that the lease was queued for at `revision`.
     pub(super) async fn await_grant(
         &self,
         request: &LockRequest,
@@ -272,7 +270,7 @@ impl LeaseHolder {
         self.held.guard(queue::wait_in_place(&self.held, request, Some(revision))).await
     }
 
-    /// Names the lock that is lost with this lease, for the log.
+    /// Sets the lock name to log if this lease is lost.
     pub(super) fn name_lock(&self, name: &str) {
         self.held.lock.get_or_init(|| name.to_owned());
     }
@@ -327,7 +325,7 @@ impl LeaseHolder {
 impl Drop for LeaseHolder {
     fn drop(&mut self) {
         self.held.expiry.end(Loss::Closed);
-        // A blocked runtime may not have run the renewing task since the loss.
+        // A blocked runtime may not have run the renewal task since the loss.
         self.held.log_loss();
         self.renewals.abort();
         if let Some(attachment) = &self.attachment {

@@ -15,19 +15,19 @@ use crate::ground::Error;
 
 /// The capacity of a shared lock without a limit, and the largest that a lock can have.
 pub const UNLIMITED: u64 = 1 << 63;
-/// Most bytes of a host name and of a default label; the cluster takes both at this length.
+/// Maximum bytes in a host name or default label. The cluster accepts both at this length.
 const DEFAULT_BYTES_MAX: usize = 255;
 
-/// What a lease asks for.
+/// A lease's request for a lock.
 #[derive(Debug, Clone)]
 pub(super) struct LockRequest {
     pub(super) name: String,
     pub(super) slots: Slots,
     pub(super) capacity: Option<u64>,
     pub(super) share: Option<Share>,
-    /// `None`: the name of the program.
+    /// `None` means the name of the program.
     pub(super) label: Option<String>,
-    /// The lost lease under which the wait began; 0 if there is none.
+    /// The lost lease under which the wait began, or 0.
     pub(super) first_lease: u64,
 }
 
@@ -44,7 +44,7 @@ impl LockRequest {
         LockRequest { name, slots, capacity: None, share: None, label: None, first_lease: 0 }
     }
 
-    /// Asks for the lock. If it is not free, the lease is in line afterwards if it `waits`.
+    /// Asks for the lock. If it is taken and `waits` is set, the lease joins the queue.
     pub(super) async fn acquire(
         &self,
         client: &Client,
@@ -54,7 +54,7 @@ impl LockRequest {
         use proto::acquire_response::Outcome;
         let units = self.units();
         let (slots, slot_names) = match &self.slots {
-            // Older nodes ignore the capacity. They refuse this, instead of granting an exclusive lock.
+            // Older nodes ignore the capacity. Zero slots makes them refuse instead of granting an exclusive lock.
             _ if units.is_some() => (0, Vec::new()),
             Slots::Count(count) => (*count, Vec::new()),
             Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
@@ -88,7 +88,7 @@ impl LockRequest {
         }
     }
 
-    /// The capacity and the weight; `None` for a request of a slot, which is exclusive if there is only one.
+    /// Returns the capacity and the weight, or `None` for a slot request. A lock with one slot is exclusive.
     fn units(&self) -> Option<(u64, u64)> {
         match (self.capacity, self.share) {
             (None, None | Some(Share::All)) => None,
@@ -98,7 +98,7 @@ impl LockRequest {
         }
     }
 
-    /// Refuses slots together with a share of the lock, which a request cannot express.
+    /// Refuses to combine slots with a share of the lock, because a request cannot express that.
     pub(super) fn check(&self) -> Result<(), Error> {
         if self.slots == Slots::Count(1) || (self.capacity.is_none() && self.share.is_none()) {
             return Ok(());
@@ -131,7 +131,7 @@ impl Grantable for LockRequest {
     }
 
     fn is_grant(&self, lease: &Lease, event: &Event) -> bool {
-        // Older nodes send the grants to all leases.
+        // Older nodes send every grant, not only those for this lease.
         matches!(event, Event::LockChanged(changed) if changed.lease_id == lease.id)
     }
 
@@ -175,7 +175,7 @@ fn explain_old_node(error: Error) -> Error {
     }
 }
 
-/// The start of a text, as far as the cluster takes it.
+/// Truncates a text to the length that the cluster accepts.
 fn cut(text: &str) -> String {
     text[..text.floor_char_boundary(DEFAULT_BYTES_MAX)].to_owned()
 }

@@ -42,8 +42,8 @@ pub struct NamedLock {
 }
 
 impl Locks {
-    /// Returns a lock to hold, any number of times: exclusively and with a ttl of 10 s, unless it is set up
-    /// otherwise. Does no IO.
+    /// Returns a handle for holding a lock any number of times. By default it is held exclusively, with a ttl of 10 s.
+    /// Does no IO.
     pub fn lock(&self, name: &str) -> NamedLock {
         let LockOptions { slots, ttl, grace } = LockOptions::default();
         NamedLock {
@@ -90,7 +90,7 @@ impl Locks {
 }
 
 impl NamedLock {
-    /// Sets the slots, the ttl and the grace. Several slots do not go with a capacity or a weight.
+    /// Sets the slots, the ttl and the grace period. Multiple slots cannot be combined with a capacity or a weight.
     pub fn options(mut self, options: &LockOptions) -> NamedLock {
         self.request.slots = options.slots.clone();
         NamedLock { ttl: options.ttl, grace: options.grace, ..self }
@@ -101,21 +101,22 @@ impl NamedLock {
         self.weight(1)
     }
 
-    /// Takes all units of the lock. This is the default for a lock without a capacity, and it waits for shared
-    /// holders whatever capacity they have named.
+    /// Takes all units of the lock. This is the default for a lock without a capacity. It waits for shared holders
+    /// regardless of the capacity they specified.
     pub fn exclusive(mut self) -> NamedLock {
         self.request.share = Some(Share::All);
         self
     }
 
-    /// Takes so many units of the lock, from 1 to its capacity, which is [`UNLIMITED`](crate::UNLIMITED) unless it is set.
+    /// Takes `weight` units of the lock, from 1 to its capacity. The default capacity is
+    /// [`UNLIMITED`](crate::UNLIMITED).
     pub fn weight(mut self, weight: u64) -> NamedLock {
         self.request.share = Some(Share::Units(weight));
         self
     }
 
-    /// Sets the number of units of the lock, from 1 to [`UNLIMITED`](crate::UNLIMITED); a holder takes one unless it says
-    /// otherwise. All who name a capacity at the same time must name the same.
+    /// Sets the number of units of the lock, from 1 to [`UNLIMITED`](crate::UNLIMITED). A holder takes one unit by
+    /// default. All concurrent callers that name a capacity must name the same one.
     pub fn capacity(mut self, capacity: u64) -> NamedLock {
         self.request.capacity = Some(capacity);
         self
@@ -134,20 +135,19 @@ impl NamedLock {
         &self.request.name
     }
 
-    /// Waits until the lock is free, first come, first served, and holds it. Dropping the future leaves the
-    /// line.
+    /// Waits until the lock is free, first come, first served, and holds it. Dropping the future leaves the queue.
     ///
     /// # Errors
-    /// As for any write. Refused as `OTHER_SLOTS` while the lock is in use with other slots or another
-    /// capacity, as `TOO_MANY_AT_LOCK`, or as `UPGRADE_PENDING` for a capacity or a weight while a node runs a
-    /// release without them.
+    /// As for any write. Refused as `OTHER_SLOTS` while the lock is in use with different slots or a different
+    /// capacity, or as `TOO_MANY_AT_LOCK`. A capacity or weight is refused as `UPGRADE_PENDING` while a node runs a
+    /// release that does not support it.
     pub async fn hold(&self) -> Result<HeldLock, Error> {
         let held = self.hold_unless(std::future::pending()).await?;
         Ok(held.expect("the wait has no end"))
     }
 
-    /// As [`NamedLock::hold`], but waits for so long at most; it only asks once if `wait` is zero. Returns `None`
-    /// if the lock was not free within that time.
+    /// As [`NamedLock::hold`], but waits at most `wait`, and asks only once if that is zero. Returns `None` if the lock
+    /// did not become free in time.
     ///
     /// # Errors
     /// As [`NamedLock::hold`].
@@ -158,8 +158,8 @@ impl NamedLock {
         }
     }
 
-    /// As [`NamedLock::hold`], but stops waiting when `give_up` completes. It then leaves the line and returns
-    /// `None`. A lock that is free at once is granted in any case.
+    /// As [`NamedLock::hold`], but stops waiting when `give_up` completes. It then leaves the queue and returns `None`.
+    /// A lock that is already free is always granted.
     ///
     /// # Errors
     /// As [`NamedLock::hold`].
@@ -171,7 +171,8 @@ impl NamedLock {
         let (mut give_up, mut first_lease) = (pin!(give_up.fuse()), None);
         loop {
             let error = match self.attempt(&mut give_up, &mut first_lease).await {
-                // Cut off or suspended for longer than the ttl: back to its place in line, once a node answers.
+                // Partitioned or suspended for longer than the TTL. Rejoin the queue at the old place once a node
+                // answers.
                 Err(error) if first_lease.is_some() && !matches!(error, Error::Refused { .. }) => {
                     error
                 }
@@ -209,7 +210,7 @@ impl NamedLock {
         if let Ok(Some(grant)) = grant {
             return Ok(Some(HeldLock::new(self.name(), grant, lease)));
         }
-        // After other errors the cluster may be away, so the lease is closed in the background.
+        // After other errors the cluster may be unreachable, so the lease is closed in the background.
         if matches!(grant, Ok(None) | Err(Error::Refused { .. })) {
             // If that fails, the lease ends when its ttl has passed.
             let _ = lease.close().await;

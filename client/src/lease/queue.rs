@@ -1,8 +1,8 @@
-//! Waiting in line, under a lease, for what others own.
+//! Queueing under a lease for a lock or change source that is taken.
 //!
-//! The model: a lease asks for a thing, and gets it or a place in line. A grant is pushed: a watch from the
-//! revision of the answer shows it. If the event does not tell all about the grant, asking again does. Whatever
-//! the cluster is short of meanwhile, asking again keeps the place.
+//! A lease asks for a resource, and gets either the resource or a place in the queue. Grants are pushed through a watch
+//! that starts at the revision of the answer. If the event lacks details of the grant, the client asks again. Asking
+//! again, for example after a cluster outage, keeps the place in the queue.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use crate::api::{Lease, Watch};
 use crate::engine::Client;
 use crate::ground::Error;
 
-/// The answer to a lease that asks for a thing.
+/// The answer to a lease's request for a resource.
 pub(super) enum Asked<G> {
     Granted(G),
-    /// A grant can only come after this revision.
+    /// Not granted yet. A grant can only happen after this revision.
     NotYet {
         revision: u64,
     },
@@ -33,32 +33,32 @@ impl<G> Asked<G> {
     }
 }
 
-/// What a lease can wait for.
+/// A resource that a lease can wait for.
 pub(super) trait Grantable: Send + Sync + 'static {
-    /// What comes with a grant.
+    /// The details of a grant.
     type Grant: Send;
 
-    /// The changes that show grants to this lease.
+    /// The watch filter for grants to this lease.
     fn filter(&self, lease: &Lease) -> What;
 
     /// Whether a change may be a grant to this lease.
     fn is_grant(&self, lease: &Lease, event: &Event) -> bool;
 
-    /// The grant, if such a change tells all about it.
+    /// Returns the grant, if the event contains all its details.
     fn grant_in(event: &Event) -> Option<Self::Grant>;
 
-    /// Asks for it, or for a place in line.
+    /// Asks for the resource, or for a place in its queue.
     fn ask(
         &self,
         client: &Client,
         lease: u64,
     ) -> impl Future<Output = Result<Asked<Self::Grant>, Error>> + Send;
 
-    /// Leaves the line, and gives back what was granted at the same moment.
+    /// Leaves the queue, and releases the resource if it was granted at the same moment.
     fn leave(&self, client: &Client, lease: u64) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
-/// Waits for the grant of a thing. Dropping the future leaves the line.
+/// Waits for a resource to be granted. Dropping the future leaves the queue.
 pub(super) async fn wait<T: Grantable>(held: &Arc<Held>, wanted: T) -> Result<T::Grant, Error> {
     let place = Place { held: Arc::clone(held), wanted: Arc::new(wanted), is_left: true };
     let result = held.guard(wait_in_place(held, &*place.wanted, None)).await;
@@ -68,8 +68,8 @@ pub(super) async fn wait<T: Grantable>(held: &Arc<Held>, wanted: T) -> Result<T:
     result
 }
 
-/// Waits for the grant of a thing, and stays in line if it is dropped. `asked_at` is the revision of the answer,
-/// if the lease has already asked.
+/// Waits for a resource to be granted. The lease stays queued if the future is dropped. `asked_at` is the revision of
+/// the answer, if the lease has already asked.
 pub(super) async fn wait_in_place<T: Grantable>(
     held: &Held,
     wanted: &T,
@@ -90,7 +90,7 @@ pub(super) async fn wait_in_place<T: Grantable>(
     }
 }
 
-/// Waits for the grant while the cluster answers.
+/// Waits for the grant, as long as the cluster answers.
 async fn grant<T: Grantable>(
     held: &Held,
     wanted: &T,
@@ -116,7 +116,7 @@ async fn grant<T: Grantable>(
     }
 }
 
-/// Waits for the first change after a revision that may be a grant to this lease.
+/// Waits for the first change after revision `after` that may be a grant to this lease.
 async fn event_of_grant<T: Grantable>(held: &Held, wanted: &T, after: u64) -> Result<Event, Error> {
     let filter = wanted.filter(&held.lease);
     let mut watch = Watch::open_for(held.client(), filter, Some(after + 1)).await?;
@@ -127,14 +127,14 @@ async fn event_of_grant<T: Grantable>(held: &Held, wanted: &T, after: u64) -> Re
             {
                 return Ok(event);
             }
-            // The watch goes on as soon as there is a node; the lease says for how long.
+            // The watch resumes once a node is reachable. The lease bounds these retries.
             Ok(_) | Err(Error::Unavailable { .. }) => {}
             Err(error) => return Err(error),
         }
     }
 }
 
-/// A place in a line, left when it is dropped.
+/// A place in a queue. Dropping it leaves the queue.
 struct Place<T: Grantable> {
     held: Arc<Held>,
     wanted: Arc<T>,
@@ -142,7 +142,7 @@ struct Place<T: Grantable> {
 }
 
 impl<T: Grantable> Place<T> {
-    /// It has led to a grant.
+    /// Disarms the guard after a grant.
     fn keep(mut self) {
         self.is_left = false;
     }
@@ -151,7 +151,7 @@ impl<T: Grantable> Place<T> {
 impl<T: Grantable> Drop for Place<T> {
     fn drop(&mut self) {
         if !self.is_left || self.held.expiry.loss().is_some() {
-            // A lost lease's place has gone with it.
+            // A lost lease has lost its place in the queue too.
             return;
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {

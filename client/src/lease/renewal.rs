@@ -12,52 +12,52 @@ use crate::api::{Instance, Lease, Renewal};
 use crate::engine::{Client, ClusterId};
 use crate::ground::{Applied, BootTime, Error};
 
-/// How long before its end a lease is no longer worth a renewal, so that none is sent after it.
+/// Renewals stop this long before the lease expires, so that none is sent after expiry.
 pub(super) const RENEWAL_MIN: Duration = Duration::from_millis(1);
 /// Longest pause after a renewal that failed early.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// What a lease is renewed for.
+/// How long a renewal extends the lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Span {
-    /// Its ttl.
+    /// The full TTL.
     Full,
-    /// Its grace alone: a node that could see its holder go is yet to be found.
+    /// Only the grace period, because no node would currently notice the holder's death.
     Grace,
 }
 
-/// What the holder and its task share.
+/// State shared by the holder and its background tasks.
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) client: Client,
-    /// The cluster that granted the lease; none if it did not say.
+    /// The cluster that granted the lease, or `None` if the node did not report it.
     pub(super) cluster: Option<ClusterId>,
-    /// The same cluster through a session for the lease alone.
+    /// A client of the same cluster, with a session used only for this lease.
     pub(super) renewer: Client,
     pub(super) lease: Lease,
-    /// Zero: none.
+    /// Zero means no grace period.
     pub(super) grace: Duration,
     pub(super) expiry: Expiry,
     /// The number of the last renewal that succeeded.
     pub(super) renewed: watch::Sender<u64>,
-    /// What it is renewed for. Setting it renews at once.
+    /// How long renewals extend the lease. Setting it triggers a renewal at once.
     pub(super) span: watch::Sender<Span>,
-    /// The lock that it was opened for, once that is granted.
+    /// The lock that the lease was opened for, once it is granted.
     pub(super) lock: OnceLock<String>,
     pub(super) loss_logged: Once,
-    /// Keeps the secret from others for as long as the lease is held: whoever shows it ends this
-    /// lease at once, without our noticing before the next renewal.
+    /// Keeps the secret file locked while the lease is held. Another program with the secret could end this lease at
+    /// once, and the holder would not notice until the next renewal.
     pub(super) _instance: Option<Instance>,
 }
 
 impl Held {
-    /// The client, with no more time for a call than the lease has left.
+    /// Returns the client, with its call timeout limited to the lease's remaining time.
     pub(super) fn client(&self) -> Client {
         let left = self.expiry.until().since(BootTime::now());
         self.client.with_timeout(self.client.call_timeout().min(left))
     }
 
-    /// The lease is over once another cluster has replaced the one that granted it.
+    /// Ends the lease if the cluster that granted it has been replaced.
     fn end_if_cluster_replaced(&self) {
         if self.client.pool().other_cluster(self.cluster.as_ref()).is_some() {
             self.expiry.end(Loss::Ended);
@@ -72,7 +72,7 @@ impl Held {
         }
     }
 
-    /// Logs that the lease is lost, once, unless its holder has ended it.
+    /// Logs the loss of the lease once, unless its holder closed it.
     pub(super) fn log_loss(&self) {
         let cause = match self.expiry.loss() {
             None | Some(Loss::Closed) => return,
@@ -86,19 +86,19 @@ impl Held {
         });
     }
 
-    /// Ends the lease in the cluster, and its session unless the next lease for a lock can use it.
+    /// Ends the lease in the cluster. Also closes its session, unless the next lock lease can reuse it.
     pub(super) async fn close(&self) -> Result<u32, Error> {
         let renewer = self.renewer.with_timeout(self.renewer.call_timeout().min(self.lease.ttl));
         let freed = renewer.masters().close_lease(self.lease.id).await?;
         if self.lease.master == 0 {
             self.client.keep_session_of(&renewer);
         }
-        // Left open it lapses by itself.
+        // If closing fails, the session expires.
         let _ = renewer.close().await;
         Ok(freed)
     }
 
-    /// How long the lease lives from a renewal of this kind.
+    /// How long the lease lasts after a renewal of this kind.
     fn lasts(&self, span: Span) -> Duration {
         match span {
             Span::Full => self.lease.ttl,
@@ -106,7 +106,7 @@ impl Held {
         }
     }
 
-    /// Renews the lease, and counts from before that was sent. None if it was lost before an answer.
+    /// Renews the lease, counting from before the request was sent. Returns `None` if the lease was lost first.
     async fn renew(&self, span: Span) -> Option<Result<Duration, Error>> {
         let began = BootTime::now();
         let lasts = self.lasts(span);
@@ -127,7 +127,7 @@ impl Held {
             _ = self.expiry.lost() => return None,
         };
         self.end_if_cluster_replaced();
-        // The clock first: a reply that comes too late must not be looked at.
+        // Check the clock first: a late reply must be ignored.
         if self.expiry.loss().is_some() {
             return None;
         }
@@ -152,7 +152,7 @@ impl Held {
         }
     }
 
-    /// Makes a call that is of use only while the lease lives.
+    /// Runs a call, and fails if the lease is lost before or during it.
     pub(super) async fn guard<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,
@@ -160,7 +160,7 @@ impl Held {
         self.check(Applied::No)?;
         let result = tokio::select! {
             result = call => result,
-            // The renewing task looks at the clock.
+            // The renewal task polls the clock.
             _ = self.expiry.found_lost() => {
                 return Err(Error::LeaseLost { lease: self.lease.id, applied: Applied::Unknown });
             }
@@ -195,7 +195,7 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
         let span = *wanted.borrow_and_update();
         wait = tokio::select! {
             biased;
-            // What is on its way asks for another time; the next answer makes it stale.
+            // The renewal in flight is for the wrong span. Drop it: the next answer makes it stale.
             _ = wanted.changed() => {
                 wanted.mark_changed();
                 continue;
@@ -212,8 +212,7 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
     }
 }
 
-/// How long to wait after a call about a lease failed: often enough for several tries in what a
-/// third of the ttl leaves.
+/// The pause after a failed lease call. It allows several retries in the remaining two thirds of the TTL.
 pub(super) fn pause(ttl: Duration) -> Duration {
     (ttl / 20).min(PAUSE_MAX)
 }

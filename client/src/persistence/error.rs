@@ -1,4 +1,4 @@
-//! Errors of stores.
+//! Object store errors.
 
 use std::io;
 use std::path::PathBuf;

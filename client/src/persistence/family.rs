@@ -1,9 +1,8 @@
-//! An object and all that it refers to, on its way into a store.
+//! Prepares an object, and all objects it refers to, for saving.
 //!
-//! The objects are walked breadth first from the root, each of them once, however often it is referred to
-//! and whether or not they refer to each other in circles; nothing here recurses. All of them are encoded
-//! and checked before the first is given an id, and all have ids before any is handed out: so nothing has
-//! been sent when one of them cannot be stored.
+//! Objects are walked breadth first from the root, without recursion. Each is visited once, even with shared references
+//! or cycles. All are encoded and checked before any gets an id, and all have ids before any record is returned. So if
+//! one object cannot be stored, nothing has been sent.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use super::id::Id;
 use super::persistable::Persistable;
 use super::record::{Encoded, Record};
 
-/// An object and what it refers to, encoded.
+/// An object and all objects it refers to, in encoded form.
 pub(super) struct Family<'a> {
     /// The root first.
     members: Vec<Member<'a>>,
@@ -22,7 +21,7 @@ pub(super) struct Family<'a> {
 struct Member<'a> {
     object: Relative<'a>,
     encoded: Encoded,
-    /// Where its children are among the members.
+    /// The indexes of its children among the members.
     children: Vec<usize>,
 }
 
@@ -41,10 +40,10 @@ impl Relative<'_> {
 }
 
 impl<'a> Family<'a> {
-    /// Walks and encodes; blocks for as long as the objects take to encode themselves.
+    /// Walks and encodes the objects. Blocks while they encode themselves.
     pub(super) fn of(root: &'a dyn Persistable) -> Result<Family<'a>, Error> {
         let mut objects = vec![Relative::Root(root)];
-        // Only ever looked up, so that its order cannot be seen.
+        // Used only for lookups, so its iteration order does not matter.
         let mut places = HashMap::from([(address(root), 0)]);
         let mut members = Vec::new();
         let mut next = 0;
@@ -68,7 +67,7 @@ impl<'a> Family<'a> {
         Ok(Family { members: members.collect() })
     }
 
-    /// Has those give up their ids that are of another cluster.
+    /// Clears the ids that belong to another cluster.
     pub(super) fn give_up_ids(&self, is_foreign: impl Fn(Id) -> bool) {
         for identity in self.members.iter().map(|member| member.object.get().identity()) {
             if let Some(id) = identity.get().filter(|id| is_foreign(*id)) {
@@ -77,15 +76,15 @@ impl<'a> Family<'a> {
         }
     }
 
-    /// How many of them have no id, where the root is to have this one if it is given.
+    /// The number of objects that need an id. The root needs none if `root` is given.
     pub(super) fn unnamed(&self, root: Option<Id>) -> usize {
         let is_unnamed = |member: &&Member<'_>| member.object.get().identity().get().is_none();
         let without_root = self.members.iter().skip(usize::from(root.is_some()));
         without_root.filter(is_unnamed).count()
     }
 
-    /// The records of all, the root last. Those without an id take one of the fresh ones, of which there
-    /// are as many as [`Family::unnamed`] says; a root that is given an id here is only stored under it.
+    /// Returns all records, with the root last. Objects without an id take one from `fresh`, which must hold
+    /// [`Family::unnamed`] ids. If `root` is given, the root is stored under that id but does not adopt it.
     pub(super) fn name(self, root: Option<Id>, fresh: Vec<Id>) -> Result<Vec<(Id, Record)>, Error> {
         let mut fresh = fresh.into_iter();
         let mut ids = Vec::with_capacity(self.members.len());
@@ -94,7 +93,7 @@ impl<'a> Family<'a> {
             let object = member.object.get();
             let id = match (root.filter(|_| place == 0), object.identity().get()) {
                 (Some(id), _) | (None, Some(id)) => id,
-                // Another save may name it first, and then keeps it.
+                // If a concurrent save assigns an id first, that id is kept.
                 (None, None) => object
                     .identity()
                     .settle(fresh.next().expect("a fresh id was asked for each without one")),
@@ -118,7 +117,7 @@ impl<'a> Family<'a> {
     }
 }
 
-/// What tells objects apart: each lives in a place of its own while it is borrowed.
+/// Identifies an object by its address, which is unique while it is borrowed.
 fn address(object: &dyn Persistable) -> *const () {
     std::ptr::from_ref(object).cast()
 }

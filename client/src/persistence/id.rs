@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// The lowest id; all have 16 digits, so that the order of their texts is that of their numbers.
+/// The lowest id. All ids have 16 digits, so they sort the same as text and as numbers.
 const LOWEST: u64 = 1_000_000_000_000_000;
 /// The highest id.
 const HIGHEST: u64 = 9_999_999_999_999_999;
@@ -52,7 +52,7 @@ impl FromStr for Id {
 
     fn from_str(text: &str) -> Result<Id, BadId> {
         let bad = || BadId(text.to_owned());
-        // A number may be written in more ways than one, an id may not.
+        // An id has only one valid spelling, although integer parsing accepts several.
         if text.len() != DIGITS || !text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(bad());
         }

@@ -1,15 +1,15 @@
-//! Ids that were taken from a store and not used yet. They are good in the cluster that gave them only.
+//! A cache of ids taken from a store but not yet used. They are valid only in the cluster that issued them.
 
 use std::ops::Range;
 
 use super::id::Id;
 use crate::engine::ClusterId;
 
-/// Most blocks that are kept; more come only from many callers that ran out together, and what does not fit
-/// is forgone.
+/// Maximum number of blocks to keep. More accumulate only when many callers run out at once, and the excess is
+/// discarded.
 const BLOCKS_MAX: usize = 64;
 
-/// What is left of blocks of ids.
+/// The unused parts of id blocks.
 #[derive(Debug, Default)]
 pub(super) struct IdBlocks {
     cluster: Option<ClusterId>,
@@ -17,14 +17,14 @@ pub(super) struct IdBlocks {
 }
 
 impl IdBlocks {
-    /// Forgoes all of them if they are of another cluster than this one.
+    /// Discards all ids if they belong to a cluster other than `cluster`.
     pub(super) fn enter(&mut self, cluster: Option<ClusterId>) {
         if self.cluster != cluster {
             *self = IdBlocks { cluster, blocks: Vec::new() };
         }
     }
 
-    /// So many ids, if there are as many in one block.
+    /// Takes `count` ids, if one block has enough.
     pub(super) fn take(&mut self, count: usize) -> Option<Vec<Id>> {
         if count == 0 {
             return Some(Vec::new());
@@ -40,7 +40,7 @@ impl IdBlocks {
         Some(ids(taken))
     }
 
-    /// So many ids of a new block, the rest of which is kept.
+    /// Takes `count` ids from a new block, and keeps the rest.
     pub(super) fn take_of(&mut self, block: Range<u64>, count: usize) -> Vec<Id> {
         let taken = block.start..block.end.min(block.start + wide(count));
         if taken.end < block.end && self.blocks.len() < BLOCKS_MAX {

@@ -1,4 +1,4 @@
-//! Stores of objects: the same calls for a cluster and for a directory of files.
+//! Object stores, with the same API for a cluster and for a directory of files.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), holdfast_client::persistence::Error> {
@@ -12,26 +12,26 @@
 //! ```
 //!
 //! # The model
-//! A [`Store`] keeps objects under ids that it assigns and never reuses. An object ([`Persistable`]) has a
-//! class, searchable metadata, a body of bytes, and references to other objects, which are stored
-//! separately. A save stores an object with all objects that it refers to, and a load returns them as a
-//! [`Tree`].
+//! A [`Store`] keeps objects under ids that it assigns and never reuses. An object ([`Persistable`]) has a class,
+//! searchable metadata, a body of bytes, and references to other objects, which are stored separately. A save stores an
+//! object with all objects that it refers to, and a load returns them as a [`Tree`].
 //!
 //! # Invariants
-//! - A save is atomic, whatever its size; no reader sees a part of it. Everything is encoded and checked
-//!   before anything is sent or written.
-//! - An id is assigned once: it is not assigned again after a remove, a restart, a fork or the restore of a
-//!   copy.
+//! - A save of any size is atomic: no reader sees a partial save. Everything is encoded and checked before anything is
+//!   sent or written.
+//! - An id is assigned only once, even after a remove, a restart, a fork or a restore from a copy.
 //! - An unreachable store never reports that an object does not exist ([`Error::is_load_error`]).
 //!
 //! # Where things are
-//! `store` the calls · `persistable` what can be stored, `family` an object and its children during a save,
-//! `tree` during a load, `record` the stored form · `id`, `id_blocks`, `per_process` ids, never shared by
-//! two processes · `uri` and `registry` which store a URI names · `cluster` and `file` the two kinds of
-//! store.
+//! - `store`: the API.
+//! - `persistable`: the trait for storable objects.
+//! - `family`, `tree`: an object and its children, during a save and during a load.
+//! - `record`: the stored form.
+//! - `id`, `id_blocks`, `per_process`: ids, which two processes never share.
+//! - `uri`, `registry`: finding the store for a URI.
+//! - `cluster`, `file`: the two kinds of store.
 //!
-//! Not included: encoding of objects, which is up to the caller, and garbage collection of objects without
-//! references.
+//! Not included: encoding of objects, which is up to the caller, and garbage collection of unreferenced objects.
 
 mod cluster;
 mod error;

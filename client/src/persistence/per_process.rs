@@ -1,13 +1,12 @@
-//! What must not be shared over a fork.
+//! Per-process values, for state that must not be shared across a fork.
 
 use std::process;
 use std::sync::OnceLock;
 
-/// A value for each process: a child that inherits it by a fork gets one of its own at its first use.
+/// A value for each process. A forked child gets its own value on first use.
 ///
-/// A fork copies the memory of one thread only, so that a lock which another one held stays locked in the
-/// child for good. So there is none here: values of earlier processes stay where they are, and a new one is
-/// put behind them.
+/// A fork copies only one thread, so a lock held by another thread would stay locked forever in the child. This type
+/// therefore uses no lock. The values of ancestor processes are left in place, and a new one is appended.
 #[derive(Debug)]
 pub(super) struct PerProcess<T> {
     first: OnceLock<Box<Link<T>>>,
@@ -35,7 +34,7 @@ impl<T> PerProcess<T> {
         loop {
             let new = || Box::new(Link { process, value: make(), next: OnceLock::new() });
             let link = place.get_or_init(new);
-            // Only the last one can be ours: those before it are of processes that we descend from.
+            // Only the last value can belong to this process. Earlier ones belong to its ancestors.
             if link.process == process && link.next.get().is_none() {
                 return &link.value;
             }
@@ -50,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    // P4 P1: what a parent has is never used by its child.
+    // P4 P1: a child never uses its parent's value.
     #[test]
     fn each_process_has_its_own() {
         let per_process = PerProcess::new();
@@ -58,7 +57,7 @@ mod tests {
         let make = || made.fetch_add(1, Ordering::Relaxed);
         assert_eq!((*per_process.of(10, make), *per_process.of(10, make)), (0, 0));
         assert_eq!((*per_process.of(11, make), *per_process.of(11, make)), (1, 1));
-        // A grandchild may be given the number of a process that is gone.
+        // A grandchild may reuse the pid of a process that has exited.
         assert_eq!((*per_process.of(10, make), *per_process.of(10, make)), (2, 2));
     }
 }

@@ -1,4 +1,4 @@
-//! What can be stored.
+//! The trait for objects that can be stored, and a simple implementation.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -39,7 +39,7 @@ pub trait Persistable: Send + Sync {
     /// If the object cannot be encoded. The save then fails with this error, and nothing is stored.
     fn encode(&self) -> Result<Vec<u8>, EncodeError>;
 
-    /// The place where the object keeps its id.
+    /// The cell that holds the object's id.
     fn identity(&self) -> &Identity;
 }
 
@@ -55,13 +55,13 @@ pub struct Identity(
 );
 
 impl Identity {
-    /// For an object that was never saved.
+    /// Creates the identity of an object that was never saved.
     #[must_use]
     pub const fn new() -> Identity {
         Identity(Mutex::new(None))
     }
 
-    /// For an object that is stored under this id.
+    /// Creates the identity of an object that is stored under this id.
     #[must_use]
     pub const fn of(id: Id) -> Identity {
         Identity(Mutex::new(Some(id)))
@@ -73,12 +73,12 @@ impl Identity {
         *self.lock()
     }
 
-    /// Takes this id unless it has one, and returns the one that it has then.
+    /// Sets the id unless one is already set, and returns the id in effect.
     pub(crate) fn settle(&self, id: Id) -> Id {
         *self.lock().get_or_insert(id)
     }
 
-    /// Gives up its id, if it has this one.
+    /// Clears the id if it equals `id`.
     pub(crate) fn give_up(&self, id: Id) {
         self.lock().take_if(|present| *present == id);
     }
@@ -130,7 +130,7 @@ impl Object {
 }
 
 impl Drop for Object {
-    /// Without recursion: a chain of children may be longer than a stack is deep.
+    /// Avoids recursion, because a long chain of children could overflow the stack.
     fn drop(&mut self) {
         let mut doomed = std::mem::take(&mut self.children);
         while let Some(child) = doomed.pop() {

@@ -1,8 +1,8 @@
-//! An object as every store keeps it: a class, metadata and one body of bytes.
+//! The stored form of an object, common to all stores: a class, metadata and a body of bytes.
 //!
-//! References to children stand in front of the body, 8 bytes each, big-endian; how many there are says the
-//! metadata entry `_children`, in decimal. An object without children has neither, so that its body is kept
-//! byte for byte. Stores of other languages keep the same form (docs/formats.md).
+//! References to children precede the body, as 8 big-endian bytes each. The metadata entry `_children` holds their
+//! count in decimal. An object without children has neither, so its body is stored unchanged. Clients in other
+//! languages use the same form (docs/formats.md).
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,21 @@ use super::error::Error;
 use super::id::Id;
 use super::persistable::Persistable;
 
-/// Longest body, in bytes, references included (64 MiB): what a node takes, and what a client can hold.
+/// Maximum body size in bytes, including references (64 MiB). A node accepts this much, and a client can hold it in
+/// memory.
 pub(crate) const BODY_BYTES_MAX: usize = 64 << 20;
 /// Longest name of a class or a metadata entry, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
-/// Most metadata entries, that of the children included.
+/// Maximum number of metadata entries, including `_children`.
 const METADATA_MAX: usize = 64;
-/// Most bytes of names and values of all metadata entries together.
+/// Maximum total bytes of all metadata names and values.
 const METADATA_BYTES_MAX: usize = 8 << 10;
 /// The metadata entry that says how many children there are.
 const CHILDREN: &str = "_children";
 /// Bytes of one reference.
 const REFERENCE_BYTES: usize = 8;
 
-/// An object as it is kept.
+/// An object in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) class_name: String,
@@ -31,14 +32,14 @@ pub(crate) struct Record {
     pub(crate) body: Vec<u8>,
 }
 
-/// An object of which all is known but the ids of its children.
+/// An encoded object that only lacks the ids of its children.
 pub(super) struct Encoded {
     record: Record,
     children: usize,
 }
 
 impl Encoded {
-    /// Encodes an object with so many children, and checks it against all limits.
+    /// Encodes an object with the given number of children, and checks it against all limits.
     pub(super) fn of(object: &dyn Persistable, children: usize) -> Result<Encoded, Error> {
         let class_name = object.class_name().to_owned();
         let unstorable =
@@ -83,7 +84,7 @@ impl Encoded {
         )
     }
 
-    /// The object, with the ids of its children, of which there are as many as it was encoded for.
+    /// Completes the record with the ids of its children. Their number must match the number it was encoded for.
     pub(super) fn with_children(self, children: impl IntoIterator<Item = Id>) -> Record {
         let Encoded { mut record, children: expected } = self;
         let mut references = Vec::with_capacity(expected * REFERENCE_BYTES + record.body.len());
@@ -102,7 +103,7 @@ impl Encoded {
 }
 
 impl Record {
-    /// Takes the references off: the children, and the object as its class made it.
+    /// Splits off the references. Returns the children's ids, and the object as its class encoded it.
     pub(super) fn split(self) -> Result<(Vec<Id>, Record), String> {
         let Record { class_name, mut metadata, mut body } = self;
         let Some(count) = metadata.remove(CHILDREN) else {
@@ -122,7 +123,7 @@ impl Record {
     }
 }
 
-/// The metadata without what is ours.
+/// Returns the metadata without the library's reserved entries.
 pub(crate) fn own_metadata(mut metadata: BTreeMap<String, String>) -> BTreeMap<String, String> {
     metadata.remove(CHILDREN);
     metadata
@@ -134,7 +135,7 @@ fn wide(size: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    //! There and back, and the limits.
+    //! Tests of round trips and limits.
 
     use super::super::persistable::Object;
     use super::*;

@@ -1,4 +1,4 @@
-//! Which kind of store a URI stands for.
+//! Maps URI schemes to store constructors.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, PoisonError, RwLock};
@@ -111,7 +111,7 @@ mod tests {
         };
         register("Test+own", made("first")).unwrap();
         assert_eq!(make_store("test+own://x").unwrap().name(), "file://first");
-        // Silently, as upstream does.
+        // Replaces the constructor silently, as upstream does.
         register("test+own", made("second")).unwrap();
         assert_eq!(make_store("TEST+OWN://x").unwrap().name(), "file://second");
         assert!(matches!(register("a b", made("third")), Err(Error::BadUri { .. })));

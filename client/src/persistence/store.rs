@@ -108,8 +108,8 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Clears the store's cache of earlier loads.
     fn invalidate_cache(&self) {}
 
-    /// Call it before the program forks: releases what a child process must not share. It is also safe to
-    /// fork without this call; ids, connections and sessions are never used in two processes.
+    /// Releases resources that a child process must not share. Call it before the program forks. Forking without it is
+    /// also safe: ids, connections and sessions are never used in two processes.
     fn pre_fork(&self) {}
 
     /// Call it after a fork, in parent and child.

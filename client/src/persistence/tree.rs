@@ -1,4 +1,4 @@
-//! An object and all that it refers to, as it came out of a store.
+//! A loaded object and all objects it refers to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -76,21 +76,21 @@ impl Tree {
         self.objects.remove(&self.root).expect("a tree has its root")
     }
 
-    /// Converts the tree to the caller's own objects: children before the objects that refer to them, each
-    /// once. Does not recurse.
+    /// Converts the tree to the caller's own objects. Builds each object once, children before their parents, without
+    /// recursion.
     ///
     /// # Errors
-    /// The error of `make`; [`Error::Cycle`] if objects refer to each other in a cycle, which has to be
-    /// built from [`Tree::objects`].
+    /// The error of `make`; [`Error::Cycle`] if objects refer to each other in a cycle. Build such a tree from
+    /// [`Tree::objects`] instead.
     ///
     /// # Panics
-    /// Never: a tree always has all objects that its objects refer to.
+    /// Never: a tree contains every object that is referenced in it.
     pub fn build<T, E: From<Error>>(
         &self,
         mut make: impl FnMut(&Stored, Vec<Arc<T>>) -> Result<T, E>,
     ) -> Result<Arc<T>, E> {
         let mut made: BTreeMap<Id, Arc<T>> = BTreeMap::new();
-        // Those whose children are being made.
+        // Objects whose children are being built.
         let mut begun: BTreeSet<Id> = BTreeSet::new();
         let mut waiting = vec![self.root];
         while let Some(&id) = waiting.last() {
@@ -116,11 +116,11 @@ impl Tree {
     }
 }
 
-/// A tree on its way out of a store, level by level.
+/// A tree that is being loaded level by level.
 pub(super) struct Growing {
     root: Id,
     objects: BTreeMap<Id, Stored>,
-    /// What is to be fetched next, each with one that refers to it.
+    /// The ids to fetch next, each with an object that refers to it.
     level: BTreeMap<Id, Option<Id>>,
 }
 
@@ -134,12 +134,12 @@ impl Growing {
         self.level.keys().copied().collect()
     }
 
-    /// Who refers to one of the level.
+    /// Returns an object that refers to `id`, which is in the current level.
     pub(super) fn parent(&self, id: Id) -> Option<Id> {
         self.level.get(&id).copied().flatten()
     }
 
-    /// Takes in the level: all that were wanted.
+    /// Adds a fetched level, which must contain all wanted objects.
     pub(super) fn grow(&mut self, fetched: Vec<Stored>) {
         self.level.clear();
         let mut referred = Vec::new();

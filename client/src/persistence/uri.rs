@@ -75,7 +75,7 @@ pub(super) fn is_scheme(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
 }
 
-/// Percent-decoding: RFC 3986, section 2.1. None if that gives no UTF-8.
+/// Percent-decodes a text (RFC 3986, section 2.1). Returns `None` if the result is not UTF-8.
 fn decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();

@@ -1,10 +1,10 @@
-//! A commit: compares some variables and writes some, all or none.
+//! Commits, which atomically compare and write variables.
 //!
 //! Invariants:
-//! - Everything is put together and checked before anything is sent.
-//! - A commit has one number for as long as it may be applied, so however often it is sent, it is applied
-//!   once. Only one that was definitely not applied gets another number.
-//! - [`CommitError::BusyRetry`] is never said of a commit that was applied.
+//! - A commit is fully assembled and checked before anything is sent.
+//! - A commit keeps its seq as long as it may be applied, so resending never applies it twice. It gets a new seq only
+//!   if it was definitely not applied.
+//! - [`CommitError::BusyRetry`] is never returned for a commit that was applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,13 +19,13 @@ use crate::api::{AnyFence, LockFence};
 use crate::engine::{Client, Pending, Sent};
 use crate::ground::{Deadline, Error, grouped};
 
-/// Most variables that one commit compares and writes.
+/// Maximum number of variables that one commit compares and writes.
 pub(super) const TRANSACTION_KEYS_MAX: usize = 4096;
-/// Most bytes of a commit: its keys, as often as each is named, and its values (8 MiB).
+/// Maximum size of a commit (8 MiB), counting its values and every occurrence of a key.
 pub(super) const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 /// Longest value, in bytes (1 MiB).
 pub(super) const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Keys that a message names at most; the others are counted.
+/// Maximum number of keys listed in an error message. The rest are only counted.
 const NAMED_MAX: usize = 4;
 
 /// The comparisons and writes of a commit. Each key occurs at most once in each of the two.
@@ -35,7 +35,7 @@ pub struct Plan {
     writes: BTreeMap<Key, Option<Content>>,
 }
 
-/// Which copies a commit writes. It compares all of them in both cases.
+/// Which copies a commit writes. It always compares all of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Writes {
     /// All copies, so that every version rises, as in Axon's store.
@@ -45,7 +45,7 @@ pub enum Writes {
     Changed,
 }
 
-/// What a variable must be.
+/// The expected state of a variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Expected {
     version: u64,
@@ -90,12 +90,12 @@ impl Plan {
         self
     }
 
-    /// What is written; none for what is deleted.
+    /// The writes. `None` means a deletion.
     pub(super) fn writes(&self) -> &BTreeMap<Key, Option<Content>> {
         &self.writes
     }
 
-    /// Whether the cluster takes it, as far as its size says.
+    /// Checks the plan against the cluster's size limits.
     fn check(&self) -> Result<(), Error> {
         let largest = self.writes.values().flatten().map(|c| c.bytes().len()).max();
         let largest = largest.unwrap_or(0);
@@ -132,7 +132,7 @@ impl Plan {
         }
     }
 
-    /// Variables that would be others for good, had this been applied.
+    /// Returns the variables whose modification revision must have changed if this plan was applied.
     fn telling(&self) -> Vec<(Key, u64)> {
         let seen = |key: &Key| self.comparisons.get(key)?.mod_revision.filter(|seen| *seen > 0);
         self.writes.keys().filter_map(|key| Some((key.clone(), seen(key)?))).collect()
@@ -157,7 +157,7 @@ pub struct Commit {
     budget: Duration,
     plan: Plan,
     fence: Option<LockFence>,
-    /// While it may be applied.
+    /// Set while the commit may be applied.
     pending: Option<Pending<proto::CommitRequest>>,
     /// The revision, once it has been applied.
     applied: Option<u64>,
@@ -176,9 +176,9 @@ pub enum CommitError {
     /// Nothing was written, because other transactions have changed variables that this commit compares.
     #[error("{0}")]
     ConcurrentUpdate(Conflict),
-    /// The commit may have been applied, or may still be applied. Committing again settles the outcome, and
-    /// applies the commit at most once, while the session lasts
-    /// ([`ClientConfig::session_idle`](crate::ClientConfig)). After that, read the variables again.
+    /// The commit may have been applied, or may still be applied. While the session lasts
+    /// ([`ClientConfig::session_idle`](crate::ClientConfig)), committing again resolves the outcome and applies the
+    /// commit at most once. After that, read the variables again.
     #[error("the outcome of the commit is unknown; {}: {cause}", advice(.cause))]
     CommitUncertain {
         /// The error of the last attempt.
@@ -265,7 +265,7 @@ impl Commit {
         };
         let result = match pending.send_within(budget, deadline).await {
             Sent::Open(cause) => return Err(CommitError::CommitUncertain { cause }),
-            // Another cluster's variables say nothing about it.
+            // The variables of another cluster say nothing about this commit.
             Sent::Forgotten(cause)
                 if !pending.is_cluster_replaced() && self.is_unapplied(deadline).await =>
             {
@@ -280,7 +280,7 @@ impl Commit {
         result
     }
 
-    /// Whether the variables say that a commit was not applied which will not be any more.
+    /// Whether the variables prove that the commit was not applied. Valid only once it can no longer be applied.
     async fn is_unapplied(&self, deadline: Deadline) -> bool {
         let telling = self.plan.telling();
         let keys: Vec<Key> = telling.iter().map(|(key, _)| key.clone()).collect();
@@ -289,7 +289,7 @@ impl Commit {
             Ok((_, variables)) => {
                 variables.iter().zip(&telling).any(|(now, (_, seen))| now.mod_revision == *seen)
             }
-            // It stays uncertain.
+            // The outcome stays unknown.
             Err(_) => false,
         }
     }
@@ -321,7 +321,7 @@ fn outcome(response: proto::CommitResponse) -> Result<u64, CommitError> {
     Err(CommitError::ConcurrentUpdate(Conflict { variables, total, revision }))
 }
 
-/// Several variables at one revision, in the order asked for.
+/// Reads several variables at one revision, in the requested order.
 pub(super) async fn read(
     client: &Client,
     keys: &[Key],
@@ -340,7 +340,7 @@ pub(super) async fn read_within(
     get(client, deadline, keys, false, false).await
 }
 
-/// As [`read`], linearizable and without what they hold.
+/// Like [`read`], but linearizable and without values.
 pub(super) async fn read_versions(
     client: &Client,
     keys: &[Key],
@@ -370,7 +370,7 @@ async fn get(
 
 #[cfg(test)]
 mod tests {
-    //! Limits, and what a message names.
+    //! Tests of limits and error messages.
 
     use super::super::value::Codec;
     use super::*;
@@ -424,7 +424,7 @@ mod tests {
         );
     }
 
-    // A variable that was absent may be so again.
+    // A variable that was absent may have been written and deleted again, so it proves nothing.
     #[test]
     fn only_what_was_there_and_is_written_tells_of_a_commit() {
         let found = |n, mod_revision| Variable {

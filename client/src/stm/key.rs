@@ -1,16 +1,16 @@
-//! Keys of variables: what they are made of, and their bytes.
+//! Variable keys and their binary encoding.
 //!
-//! A key is none, a bool, an int, a float, a str, bytes, or a tuple of these, as Python has them. Its
-//! *encoding* is canonical (equal keys have equal bytes: `1`, `1.0` and `True` are one key, `'x'` and `b'x'`
-//! are two) and keeps the order: none, then numbers, texts, byte strings and tuples; numbers by value, texts
-//! by code points, byte strings by bytes, tuples by their parts, a tuple before a longer one that begins with
-//! it. docs/formats.md has the bytes, `proto/vectors/stm_keys.json` examples for every language.
+//! A key is a Python-style `None`, bool, int, float, str, bytes, or a tuple of these. The *encoding* is canonical, so
+//! equal keys have equal bytes: `1`, `1.0` and `True` are one key, while `'x'` and `b'x'` are two. It also preserves
+//! order: `None`, then numbers, strings, byte strings and tuples. Numbers sort by value, strings by code point, byte
+//! strings by byte, and tuples by element, with a prefix first. docs/formats.md specifies the bytes, and
+//! `proto/vectors/stm_keys.json` has test vectors for every language.
 //!
-//! Each part is a tag and what follows; texts, byte strings and tuples end in a zero byte, and a zero byte
-//! inside the first two is followed by 0xff. No tag is 0xff, and none is zero, so an end sorts before
-//! whatever goes on.
+//! Each part is a tag followed by its content. Strings, byte strings and tuples end with a zero byte. Inside a string
+//! or byte string, a zero byte is escaped by a following 0xff. No tag is 0xff or zero, so a terminator sorts before any
+//! continuation.
 //!
-//! The cluster orders keys as bytes and never looks into them.
+//! The cluster orders keys as bytes and never decodes them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::ground::grouped;
 
 /// Longest encoded key, in bytes: the cluster's limit for names.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// How deep tuples nest: more than any key needs, and little enough for everybody's stack.
+/// Maximum nesting depth of tuples: more than any key needs, and safe for any client's stack.
 pub(super) const DEPTH_MAX: usize = 64;
 
 const NONE: u8 = 0x01;
@@ -32,7 +32,7 @@ const BYTES: u8 = 0x21;
 const TUPLE: u8 = 0x30;
 /// Ends texts, byte strings and tuples.
 const END: u8 = 0x00;
-/// Behind a zero byte that is no end.
+/// Follows a zero byte that is not a terminator.
 const ESCAPE: u8 = 0xff;
 
 /// The value of a key. Different values can be the same key: a bool equals the int 0 or 1, and a float
@@ -235,7 +235,7 @@ impl Reader<'_> {
         Ok(*byte)
     }
 
-    /// Bytes up to their end.
+    /// Reads and unescapes bytes up to their terminator.
     fn unescaped(&mut self) -> Result<Vec<u8>, KeyError> {
         let mut bytes = Vec::new();
         loop {
@@ -278,7 +278,7 @@ fn decode(reader: &mut Reader<'_>, depth: usize) -> Result<Part, KeyError> {
 }
 
 impl From<()> for Part {
-    /// None.
+    /// Converts `()` to Python's `None`.
     fn from((): ()) -> Part {
         Part::None
     }
@@ -327,7 +327,7 @@ impl From<Vec<Part>> for Part {
     }
 }
 
-// Macros, as Rust has no other way to be generic over kinds of ints and lengths of tuples.
+// Macros are the only way to be generic over integer types and tuple lengths.
 macro_rules! from_ints {
     ($($int:ty)*) => {$(
         impl From<$int> for Part {
@@ -360,7 +360,7 @@ from_tuples! {
 
 #[cfg(test)]
 mod tests {
-    //! The shared vectors, and what they cannot say.
+    //! Tests with the shared vectors, and of cases that they cannot express.
 
     use rand::rngs::SmallRng;
     use rand::{RngExt as _, SeedableRng as _};
@@ -469,7 +469,7 @@ mod tests {
             0 => Part::None,
             1 => Part::from(random.random::<bool>()),
             2 => Part::from(random.random::<i128>() >> random.random_range(0..128)),
-            // Any bits: subnormals, infinities and NaN among them.
+            // Any bit pattern, including subnormals, infinities and NaN.
             3 => Part::Float(f64::from_bits(random.random())),
             4 => Part::Bytes((0..length).map(|_| random.random::<u8>() & 0x81).collect()),
             5 => {
@@ -504,7 +504,7 @@ mod tests {
         let keys: Vec<Vec<u8>> = vectors("ordered").iter().map(|e| bytes(&e["hex"])).collect();
         let mut decoded = 0;
         for round in 0..ROUNDS {
-            // One byte of a key is another one, or gone, or new.
+            // Replace, delete or insert one byte of a key.
             let mut bytes = keys[round % keys.len()].clone();
             let at = random.random_range(0..bytes.len());
             match random.random_range(0..3) {

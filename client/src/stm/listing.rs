@@ -1,4 +1,4 @@
-//! All variables that begin with a prefix, as they come.
+//! Streams the variables whose keys start with a prefix.
 
 use holdfast_proto::v1 as proto;
 

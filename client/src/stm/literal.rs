@@ -1,9 +1,14 @@
-//! Keys as Python literals: how they are printed, and how they are read.
+//! Prints and parses keys as Python literals.
 //!
-//! What is printed is read back as the same key, by Python too. Read are `None`, `True`, `False`, ints
-//! (`7`, `-1_000`, `0x1f`), floats (`1.5`, `1e-7`; an infinity is spelt `1e999`), texts and byte strings in
-//! either quotes with Python's escapes but `\N{…}`, and tuples. A *word*, as a command line has it, is such a
-//! literal or else the text that it is: `balance` is `'balance'`, `7` is the number and `'7'` the text.
+//! A printed key parses back to the same key, in Python too. The parser accepts:
+//! - `None`, `True` and `False`
+//! - ints (`7`, `-1_000`, `0x1f`)
+//! - floats (`1.5`, `1e-7`, and `1e999` for infinity)
+//! - strings and byte strings in either kind of quotes, with Python's escapes except `\N{…}`
+//! - tuples
+//!
+//! A command-line *word* is parsed as a literal if it is one, and otherwise as a string: `balance` is `'balance'`, `7`
+//! is a number, and `'7'` is a string.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,11 +18,11 @@ use num_bigint::BigInt;
 use super::key::{DEPTH_MAX, Key, KeyError, Part};
 use super::text::Text;
 
-/// Digits of an int that are worked out at most: the largest one has 2,467 in decimal.
+/// Maximum number of digits to parse in an int. The largest valid int has 2,467 decimal digits.
 const DIGITS_MAX: usize = 2_500;
 
 impl fmt::Display for Key {
-    /// As a Python literal; bytes that are no encoding as `<hex …>`.
+    /// Formats the key as a Python literal, or as `<hex …>` if its bytes are not a valid encoding.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.part() {
             Ok(part) => part.fmt(f),
@@ -31,7 +36,7 @@ impl fmt::Display for Key {
 }
 
 impl fmt::Display for Part {
-    /// As a Python literal.
+    /// Formats the value as a Python literal.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Part::None => f.write_str("None"),
@@ -40,7 +45,7 @@ impl fmt::Display for Part {
             Part::Int(number) => number.fmt(f),
             Part::Float(number) if *number == f64::INFINITY => f.write_str("1e999"),
             Part::Float(number) if *number == f64::NEG_INFINITY => f.write_str("-1e999"),
-            // The shortest that is read back as the same float.
+            // The shortest text that parses back to the same float.
             Part::Float(number) => write!(f, "{number:?}"),
             Part::Str(text) => print_text(text, f),
             Part::Bytes(bytes) => print_bytes(bytes, f),
@@ -73,7 +78,7 @@ fn print_text(text: &Text, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(f, "{quote}")
 }
 
-/// What would change how other text is shown, without being seen.
+/// Whether a character is invisible but changes how other text is displayed.
 fn is_invisible(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
@@ -96,11 +101,11 @@ fn quote(bytes: &[u8]) -> char {
 }
 
 impl Key {
-    /// Reads the word that a text begins with, and returns what is behind it: a literal with blanks inside, or
-    /// whatever there is up to a blank.
+    /// Parses the first word of a text, and returns the key and the remaining text. The word is either a literal, which
+    /// may contain spaces, or everything up to the first whitespace.
     ///
     /// # Errors
-    /// As the parsing of a word.
+    /// As for parsing a word.
     pub fn split_from(text: &str) -> Result<(Key, &str), KeyError> {
         if begins_literal(text) {
             let mut reader = Reader::of(text);
@@ -113,7 +118,7 @@ impl Key {
     }
 }
 
-/// Whether a word has quotes or parentheses in front.
+/// Whether a word starts with a quote or a parenthesis.
 fn begins_literal(word: &str) -> bool {
     word.starts_with(['\'', '"', '(']) || word.starts_with("b'") || word.starts_with("b\"")
 }
@@ -121,10 +126,10 @@ fn begins_literal(word: &str) -> bool {
 impl FromStr for Key {
     type Err = KeyError;
 
-    /// Reads a word: a literal, or else the text that it is.
+    /// Parses a word as a literal, or else as a plain string.
     ///
     /// # Errors
-    /// If it begins as a literal and is none (a quote that does not end), or no key is made of it.
+    /// If the word starts like a literal but is malformed (for example, an unclosed quote), or is not a valid key.
     fn from_str(word: &str) -> Result<Key, KeyError> {
         let is_literal = begins_literal(word)
             || matches!(word, "None" | "True" | "False")
@@ -139,10 +144,10 @@ impl FromStr for Key {
 impl FromStr for Part {
     type Err = KeyError;
 
-    /// Reads a literal.
+    /// Parses a literal.
     ///
     /// # Errors
-    /// [`KeyError::Literal`] if it is none.
+    /// [`KeyError::Literal`] if the text is not a literal.
     fn from_str(text: &str) -> Result<Part, KeyError> {
         let mut reader = Reader::of(text);
         reader.skip_blanks();
@@ -155,7 +160,7 @@ impl FromStr for Part {
     }
 }
 
-/// What is between quotes.
+/// The kind of a quoted literal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Text,
@@ -224,7 +229,7 @@ impl Reader {
             has_comma = self.peek() == Some(',');
             self.at += usize::from(has_comma);
         }
-        // As in Python, one part in parentheses is that part.
+        // As in Python, parentheses without a comma do not make a tuple.
         if parts.len() == 1 && !has_comma {
             return Err(self.wrong("a tuple with one element needs a comma: ('x',)"));
         }
@@ -320,7 +325,7 @@ impl Reader {
     }
 }
 
-/// A number, if the word is one.
+/// Parses a number, or returns `None` if the word is not a number.
 fn number(word: &str) -> Option<Result<Part, KeyError>> {
     let (is_negative, digits) = match word.strip_prefix('-') {
         Some(digits) => (true, digits),
@@ -352,7 +357,7 @@ fn number(word: &str) -> Option<Result<Part, KeyError>> {
     Some(Ok(Part::Float(if is_negative { -number } else { number })))
 }
 
-/// What so many digits take at least, the first of them aside.
+/// A lower bound on the bits of an int with this many digits, ignoring the first digit.
 fn at_least_bits(digits: usize, radix: u32) -> u64 {
     let bits_of_a_digit = u64::from(radix.ilog2());
     u64::try_from(digits - 1).unwrap_or(u64::MAX).saturating_mul(bits_of_a_digit)
@@ -360,7 +365,7 @@ fn at_least_bits(digits: usize, radix: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    //! Spelling, to the letter, and what is refused. What is read back is in `key`.
+    //! Tests of exact output and of invalid literals. Round trips are tested in `key`.
 
     use super::*;
 

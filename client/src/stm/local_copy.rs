@@ -1,7 +1,7 @@
-//! Copies of variables that a caller works on and commits.
+//! Local copies of variables, which a caller changes and then commits.
 //!
-//! Invariant: a copy's version and modification revision are those of what it was read as, or of its last
-//! commit; whatever else the caller does to it, the next commit compares with them.
+//! Invariant: a copy keeps the version and modification revision from its read or its last commit. The next commit
+//! compares against them, regardless of what the caller does to the copy.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -98,15 +98,15 @@ impl Value {
         Value { store, members: Members::new([variable]) }
     }
 
-    /// Writes the value of the copy, if the variable has not changed since it was read. Updates the copy
-    /// and returns the revision.
+    /// Writes the value of the copy, if the variable has not changed since it was read. Updates the copy and returns
+    /// the revision.
     ///
-    /// After [`CommitError::CommitUncertain`], or if the future was dropped, the next call first settles
-    /// that commit, and then commits the changes made since.
+    /// After [`CommitError::CommitUncertain`], or if the future was dropped, the next call first resolves that commit,
+    /// and then commits the changes made since.
     ///
     /// # Errors
-    /// See [`CommitError`]. After [`CommitError::ConcurrentUpdate`] the copy cannot be committed any
-    /// longer: read a new one.
+    /// See [`CommitError`]. After [`CommitError::ConcurrentUpdate`] the copy can no longer be committed, so read a new
+    /// one.
     pub async fn commit(&mut self) -> Result<u64, CommitError> {
         self.members.commit(&self.store).await
     }
@@ -180,14 +180,14 @@ impl fmt::Debug for Collection {
     }
 }
 
-/// Copies that are committed together, and their commit while it may be applied.
+/// Copies that are committed together, and their pending commit, if any.
 struct Members {
     by_key: BTreeMap<Key, Member>,
     open: Option<Commit>,
 }
 
 impl fmt::Debug for Members {
-    /// Without the client.
+    /// Omits the client.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Members")
             .field("copies", &self.by_key.values().collect::<Vec<_>>())
@@ -234,7 +234,7 @@ impl Members {
         plan
     }
 
-    /// Sends the open commit, and lets the copies follow if it was applied.
+    /// Sends the pending commit, and updates the copies if it was applied.
     async fn settle(&mut self, deadline: Deadline) -> Result<u64, CommitError> {
         let Some(commit) = &mut self.open else { unreachable!("only called with an open commit") };
         let result = commit.commit_by(deadline).await;

@@ -73,7 +73,7 @@ pub use transact::{TransactError, TransactOptions};
 pub use transaction::{Interrupt, Isolation, Transaction};
 pub use value::{Codec, CodecError, Content, Snapshot, Variable};
 
-/// How long a commit may take before it is given up, if it is certain that it was not applied.
+/// How long to retry a commit that was definitely not applied.
 const BUDGET: Duration = Duration::from_millis(250);
 
 /// The variables of one namespace. Cloning is cheap.
@@ -95,24 +95,22 @@ impl Client {
 }
 
 impl Store {
-    /// Returns the same store with another retry budget, 250 ms by default. A commit that was definitely
-    /// not applied fails with [`CommitError::BusyRetry`] after this time, and [`Store::usevar`] if no node can
-    /// be reached. A commit that may have been
-    /// applied is retried until the client's call time-out.
+    /// Returns the same store with a different retry budget. The default is 250 ms. After this time, a commit that was
+    /// definitely not applied fails with [`CommitError::BusyRetry`], and [`Store::usevar`] fails if no node can be
+    /// reached. A commit that may have been applied is retried until the client's call time-out.
     #[must_use]
     pub fn with_budget(&self, budget: Duration) -> Store {
         Store { budget, ..self.clone() }
     }
 
-    /// Returns the same store with another choice of which copies a commit writes: all, or only changed
-    /// ones.
+    /// Returns the same store, set to write either all copies or only changed ones on commit.
     #[must_use]
     pub fn with_writes(&self, writes: Writes) -> Store {
         Store { writes, ..self.clone() }
     }
 
-    /// Returns the same store for the holder of a lock: a commit is refused as `LOCK_LOST` if it no longer holds
-    /// the lock when the commit is applied.
+    /// Returns the same store, fenced by a lock. A commit is refused as `LOCK_LOST` if the lock is no longer held when
+    /// the commit is applied.
     #[must_use]
     pub fn with_fence(&self, fence: LockFence) -> Store {
         Store { fence: Some(fence), ..self.clone() }
@@ -167,7 +165,7 @@ impl Store {
         Ok(Snapshot { revision, variables })
     }
 
-    /// Commits a copy, like [`Value::commit`]. The name is that of Axon's store.
+    /// Commits a copy, like [`Value::commit`]. The name follows Axon's store.
     ///
     /// # Errors
     /// See [`CommitError`].
@@ -175,7 +173,7 @@ impl Store {
         value.commit().await
     }
 
-    /// Commits copies, like [`Collection::commit`]. The name is that of Axon's store.
+    /// Commits copies, like [`Collection::commit`]. The name follows Axon's store.
     ///
     /// # Errors
     /// See [`CommitError`].

@@ -1,18 +1,21 @@
-//! Numbers of keys: ints without bound and floats, in one order.
+//! An order-preserving encoding of the numbers in keys, for both big integers and floats.
 //!
-//! A number that is not zero is a tag for its sign, the exponent of its highest bit (two bytes, raised by
-//! 0x8000, big-endian), and the bits below that one: from the highest on, without the zeros at the end, seven
-//! in the upper bits of each byte, whose lowest bit says whether there are more. At least one such byte. Of a
-//! negative number everything behind the tag is complemented. Zero and the infinities are tags alone.
+//! A non-zero number is encoded as:
+//! - a tag for its sign;
+//! - the exponent of its highest set bit, biased by 0x8000, in two big-endian bytes;
+//! - the bits below the highest, most significant first and without trailing zeros. They take at least one byte. Each
+//!   byte holds seven bits in its upper part, and its lowest bit says whether more bytes follow.
 //!
-//! So equal numbers have equal bytes whatever they were before, and the order of the bytes is that of the
-//! numbers: the first difference is one of sign, magnitude or the bits behind.
+//! For a negative number, all bytes after the tag are complemented. Zero and the infinities are just a tag.
+//!
+//! Equal numbers thus have equal bytes regardless of their type. The bytes sort like the numbers: by sign, then by
+//! magnitude, then by the remaining bits.
 
 use num_bigint::{BigInt, BigUint, Sign};
 
 use super::key::{KeyError, Part, Reader};
 
-/// Most bits of an int. One without zeros at its end does not fit into a key much earlier (about 7,100).
+/// Maximum number of bits in an int. Without trailing zeros, only about 7,100 bits fit into a key.
 pub(super) const INT_BITS_MAX: u64 = 8192;
 
 pub(super) const NEGATIVE_INFINITY: u8 = 0x10;
@@ -21,17 +24,17 @@ pub(super) const ZERO: u8 = 0x12;
 pub(super) const POSITIVE: u8 = 0x13;
 pub(super) const INFINITY: u8 = 0x14;
 
-/// Added to exponents, so that they are in order as unsigned numbers.
+/// Added to exponents, so that they sort correctly as unsigned numbers.
 const BIAS: i64 = 0x8000;
-/// Bits behind the first one in one byte.
+/// Number of mantissa bits per byte.
 const GROUP_BITS: usize = 7;
-/// Says in a byte that there are more.
+/// The continuation bit: more bytes follow.
 const MORE: u8 = 1;
-/// Bits of a float's mantissa, the first one included.
+/// Bits in a float's mantissa, including the implicit leading bit.
 const FLOAT_BITS: u64 = 53;
 /// Exponent of the lowest bit that a float can have.
 const FLOAT_LOWEST: i64 = -1074;
-/// Exponent of the lowest highest bit of a float that is not subnormal.
+/// The lowest exponent of a normal (not subnormal) float.
 const FLOAT_NORMAL: i64 = -1022;
 
 pub(super) fn encode_int(number: &BigInt, out: &mut Vec<u8>) -> Result<(), KeyError> {
@@ -110,7 +113,7 @@ pub(super) fn decode(is_negative: bool, reader: &mut Reader<'_>) -> Result<Part,
     }
     let zeros = mantissa.trailing_zeros().expect("its highest bit is set");
     mantissa >>= zeros;
-    // Of the lowest bit that is set.
+    // The exponent of the lowest set bit.
     let lowest = exponent - (mantissa.bits().cast_signed() - 1);
     if lowest < 0 {
         let float = float(&mantissa, lowest)?;
@@ -123,13 +126,13 @@ pub(super) fn decode(is_negative: bool, reader: &mut Reader<'_>) -> Result<Part,
     Ok(Part::Int(BigInt::from_biguint(sign, mantissa << lowest.cast_unsigned())))
 }
 
-/// The float `mantissa · 2^lowest`, which is no whole number: only floats are that.
+/// Builds the float `mantissa · 2^lowest`. It is not a whole number, so it must be a float.
 fn float(mantissa: &BigUint, lowest: i64) -> Result<f64, KeyError> {
     let digits = u64::try_from(mantissa).ok().filter(|digits| *digits < 1 << FLOAT_BITS);
     let (Some(digits), true) = (digits, lowest >= FLOAT_LOWEST) else {
         return Err(KeyError::Malformed("a number is neither whole nor a float"));
     };
-    // Exact: the mantissa is below 2^53, and the product is a float.
+    // Exact: the mantissa is below 2^53, and the product is representable.
     #[expect(clippy::cast_precision_loss, reason = "below 2^53")]
     let digits = digits as f64;
     let unit = match lowest {

@@ -1,4 +1,4 @@
-//! Texts as Python has them: sequences of code points, surrogates among them.
+//! Python strings: sequences of code points, which may include surrogates.
 
 use std::fmt;
 
@@ -80,10 +80,10 @@ impl fmt::Debug for Text {
     }
 }
 
-/// What is behind the first code point; none if the bytes do not begin with one.
+/// Returns the bytes after the first code point, or `None` if they do not start with a valid one.
 fn after_code_point(bytes: &[u8]) -> Option<&[u8]> {
-    // Ranges of the second byte exclude overlong forms and what is beyond U+10FFFF (RFC 3629, section 4);
-    // that of 0xed includes surrogates here.
+    // The ranges for the second byte exclude overlong forms and values beyond U+10FFFF (RFC 3629, section 4). Unlike in
+    // the RFC, the range after 0xed includes surrogates.
     let (length, second) = match *bytes.first()? {
         0x00..=0x7f => return Some(&bytes[1..]),
         0xc2..=0xdf => (2, 0x80..=0xbf),
@@ -99,7 +99,7 @@ fn after_code_point(bytes: &[u8]) -> Option<&[u8]> {
     (second.contains(&encoded[1]) && are_tails).then_some(rest)
 }
 
-/// The code point that is encoded so; as [`after_code_point`] found it.
+/// Decodes one code point that [`after_code_point`] has validated.
 fn code_point(encoded: &[u8]) -> u32 {
     let first = match encoded.len() {
         1 => encoded[0],
@@ -113,7 +113,7 @@ fn code_point(encoded: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    //! Every code point, surrogates included.
+    //! Tests of every code point, including surrogates.
 
     use super::*;
 

@@ -20,11 +20,11 @@ use crate::api::{Event, ROUNDS_AT_ONCE, WatchFilter, WatchOptions};
 use crate::engine::{Client, Footprint, Turn};
 use crate::ground::{Cause, Deadline, Error};
 
-/// Pause after a conflict, doubled up to 64 times this, with jitter.
+/// Pause after a conflict, with jitter. Doubles up to 64 times this value.
 const CONFLICT_PAUSE: Duration = Duration::from_micros(500);
-/// Pause while the cluster cannot be reached or has no leader, doubled up to 64 times this, with jitter.
+/// Pause while the cluster is unreachable or has no leader, with jitter. Doubles up to 64 times this value.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
-/// Most filters of a watch for a change; beyond, all variables are watched.
+/// Maximum number of watch filters when waiting for a change. Beyond this, all variables are watched.
 const FILTERS_MAX: usize = 64;
 
 /// Options of a transaction. Start from [`TransactOptions::default`].
@@ -32,11 +32,11 @@ const FILTERS_MAX: usize = 64;
 pub struct TransactOptions {
     /// The isolation level.
     pub isolation: Isolation,
-    /// Whether a value is also written if the variable already has it. By default, it is.
+    /// Whether a value is written even if the variable already has it. By default, it is.
     pub writes: Writes,
-    /// How long the transaction may be retried, including the waits of [`Transaction::retry`]. By default
-    /// those waits have no limit, and the runs between them are retried for the client's call time-out.
-    /// Zero means one run, within that time-out.
+    /// How long the transaction may be retried, including waits in [`Transaction::retry`]. By default those waits have
+    /// no limit, and the runs between them are retried until the client's call time-out. Zero means a single run,
+    /// within that time-out.
     pub timeout: Option<Duration>,
 }
 
@@ -82,19 +82,19 @@ struct Runner<'a> {
     /// What the last run touched.
     footprint: Footprint,
     turn: Option<Turn>,
-    /// Runs in vain since the first one, or since the last wait for a change.
+    /// Number of failed runs since the start, or since the last wait for a change.
     vain: u32,
 }
 
 /// How one run ended.
 enum Ended<T, E> {
     Applied(T),
-    /// It runs again, after this pause unless the time is over; then this is why.
+    /// Run again after this pause, or return this error if time has run out.
     Again(Duration, TransactError<E>),
     Failed(TransactError<E>),
 }
 
-/// Runs `function` until what it did was applied at once, or it fails.
+/// Runs `function` until its writes are committed or it fails.
 pub(super) async fn transact<T, E, Fut>(
     store: &Store,
     options: TransactOptions,
@@ -131,27 +131,27 @@ where
 }
 
 impl Runner<'_> {
-    /// A new run.
+    /// Starts a new run.
     async fn begin(&self) -> Result<Transaction, Error> {
         let client = self.store.client.with_timeout(self.deadline.remaining());
         Transaction::begin(client, self.options.isolation, &self.footprint).await
     }
 
-    /// What comes of a run of which the function has returned.
+    /// Finishes a run after its function has returned.
     async fn end<T, E>(
         &mut self,
         transaction: &Transaction,
         returned: Result<T, E>,
     ) -> Ended<T, E> {
-        // At this level what is written must be as it was, too.
+        // At this level, written variables must be unchanged too.
         if self.options.isolation == Isolation::SerializableSnapshot && returned.is_ok() {
             let unread = transaction.run().unread_writes();
             if !unread.is_empty() && transaction.run().interrupt.is_none() {
-                // If this fails, it is noted.
+                // A failure is recorded in the run.
                 let _noted = transaction.fetch(&unread).await;
             }
         }
-        // Whoever has kept a clone of the run writes into nothing from here on.
+        // From here on, writes through a leftover clone of the run have no effect.
         let mut run = std::mem::take(&mut *transaction.run());
         self.turn = run.turn.take().or(self.turn.take());
         self.footprint = run.footprint();
@@ -186,7 +186,7 @@ impl Runner<'_> {
             Err(error @ CommitError::BusyRetry { .. }) => {
                 Ended::Again(self.pause(BUSY_PAUSE), TransactError::Commit(error))
             }
-            // What was read is of a cluster that another one has replaced.
+            // The reads came from a cluster that has since been replaced.
             Err(CommitError::Refused(error)) if error.is_of_other_cluster() => {
                 moved(Duration::ZERO)
             }
@@ -197,13 +197,13 @@ impl Runner<'_> {
         }
     }
 
-    /// Makes sure that no other transaction of this program commits what overlaps this one at the same time.
-    /// False if another one has, probably, so that this run is in vain.
+    /// Takes the local locks, so that no overlapping transaction of this program commits concurrently. Returns false if
+    /// it had to wait, in which case this run is probably stale.
     async fn take_turn(&mut self) -> bool {
         if self.turn.as_ref().is_some_and(|turn| turn.covers(&self.footprint)) {
             return true;
         }
-        // Given up first: whoever holds places takes no others.
+        // Release the old locks first, to avoid deadlock.
         self.turn = None;
         let client = &self.store.client;
         self.turn = client.queue().take(client.shared_namespace(), &self.footprint).await;
@@ -227,11 +227,11 @@ impl Runner<'_> {
         let Some(oldest) = run.oldest.filter(|_| !run.reads.is_empty()) else {
             return Ended::Failed(TransactError::NothingRead);
         };
-        // Others may go on.
+        // Let other transactions proceed.
         self.turn = None;
         let change = changed(&self.store.client, &run.reads, oldest);
         let changed = if let Some(timeout) = self.options.timeout {
-            // A transaction that runs once has a deadline only for its calls.
+            // For a single-run transaction, the deadline applies only to its calls, not to this wait.
             let deadline = self.deadline.at_most(timeout);
             tokio::select! {
                 changed = change => changed,
@@ -252,19 +252,19 @@ impl Runner<'_> {
     }
 }
 
-/// A run that is in vain, and so was not committed.
+/// The outcome of a stale run, which is retried without a commit.
 fn moved<T, E>(pause: Duration) -> Ended<T, E> {
     Ended::Again(pause, busy("other transactions kept changing variables that this one reads"))
 }
 
-/// The error of a transaction that is out of time and has written nothing.
+/// The error of a transaction that timed out without writing anything.
 fn busy<E>(summary: &str) -> TransactError<E> {
     let cause = Cause { summary: summary.to_owned(), attempts: Vec::new() };
     let cause = Error::NotApplied { cause, header: None };
     TransactError::Commit(CommitError::BusyRetry { cause })
 }
 
-/// Waits until one of these variables is not as it was read, at this revision or later.
+/// Waits until one of these variables changes from how it was read. `oldest` is the revision of the oldest read.
 async fn changed(
     client: &Client,
     reads: &BTreeMap<Key, Variable>,
@@ -283,7 +283,7 @@ async fn changed(
             Some(watching) => watching,
             none => match client.watch(options.clone()).await {
                 Ok(opened) => none.insert(opened),
-                // Whatever has changed is not known any more, so it is read anew.
+                // The history is gone, so assume a change and read again.
                 Err(error) if error.reason() == Some("COMPACTED") => return Ok(()),
                 Err(error) => return Err(error),
             },
@@ -298,7 +298,7 @@ async fn changed(
                     return Ok(());
                 }
             }
-            // The watch goes on as soon as there is a node.
+            // The watch resumes once a node is reachable.
             Err(Error::Unavailable { .. }) => {}
             Err(error) if error.reason() == Some("COMPACTED") => return Ok(()),
             Err(error) => return Err(error),

@@ -1,10 +1,10 @@
-//! One run of a transaction: what its function reads and writes.
+//! One run of a transaction: the reads and writes of its function.
 //!
-//! There is no history of values in the cluster. So that all reads of a run are of one revision, each further
-//! read looks whether the earlier ones still hold, and if they do, the whole run is of the later revision.
+//! The cluster keeps no old values. To keep all reads of a run at one revision, each new read checks that the earlier
+//! ones are still current. If they are, the whole run moves to the later revision.
 //!
-//! Invariant: a run at a serializable level never sees two variables as they were not at one revision, also
-//! one that is then given up.
+//! Invariant: at a serializable level, all values that a run sees are from one revision, even if the run is later
+//! discarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -59,30 +59,30 @@ pub enum Interrupt {
 pub struct Transaction {
     client: Client,
     isolation: Isolation,
-    // A std lock: held to look something up or to note it, never across an await.
+    // A std lock, held briefly and never across an await.
     run: Arc<Mutex<Run>>,
 }
 
 /// What a run has done so far.
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    /// The revision that all reads are of, at the serializable levels; and what was read beforehand.
+    /// The revision of the prefetched variables and, at the serializable levels, of all reads.
     snapshot: Option<u64>,
-    /// No read is of an earlier one.
+    /// The revision of the oldest read.
     pub(super) oldest: Option<u64>,
     pub(super) reads: BTreeMap<Key, Variable>,
-    /// Read beforehand, because the last run read it; no read of this run before it is asked for.
+    /// Variables prefetched because the previous run used them. They count as reads only once this run asks for them.
     beforehand: BTreeMap<Key, Variable>,
     writes: BTreeMap<Key, Option<Content>>,
-    /// Whether it is the first run of its transaction, which holds no places, and has not read anything.
+    /// Whether this is the transaction's first run, which holds no locks, and it has not read anything yet.
     has_done_nothing: bool,
-    /// The place of what it read first, if it stood in line for that.
+    /// The local lock on the first variable read, if the run queued for it.
     pub(super) turn: Option<Turn>,
     pub(super) interrupt: Option<Interrupt>,
 }
 
 impl Transaction {
-    /// A run that has done nothing yet. What the last one read is read beforehand, all at once.
+    /// Starts a run, and prefetches the previous run's variables in one call.
     pub(super) async fn begin(
         client: Client,
         isolation: Isolation,
@@ -97,7 +97,7 @@ impl Transaction {
                     let found = found.into_iter().map(|found| (found.key.clone(), found));
                     run.beforehand = found.collect();
                 }
-                // They hold more than fits into one answer.
+                // The values do not fit into one response.
                 Err(error) if error.reason() == Some("TRANSACTION_TOO_LARGE") => {}
                 Err(error) => return Err(error),
             }
@@ -161,7 +161,8 @@ impl Transaction {
         Interrupt::Blocked
     }
 
-    /// Before the first run reads anything: later, waiting would only make older what was read.
+    /// Queues for a variable's lock before the first run's first read. Waiting later would only make earlier reads
+    /// stale.
     async fn wait_in_queue(&self, key: &Key) {
         let is_first = std::mem::take(&mut self.run().has_done_nothing);
         if is_first && self.keeps_reads() {
@@ -170,17 +171,17 @@ impl Transaction {
         }
     }
 
-    /// Whether a variable that was read once is not read again.
+    /// Whether reads are cached, so that each variable is read only once.
     pub(super) fn keeps_reads(&self) -> bool {
         self.isolation != Isolation::ReadCommitted
     }
 
-    /// Whether all reads are of one revision.
+    /// Whether all reads are from one revision.
     pub(super) fn is_snapshot(&self) -> bool {
         matches!(self.isolation, Isolation::SerializableSnapshot | Isolation::Serializable)
     }
 
-    /// Reads variables, in such a way that the run sees what it may see; if it cannot go on, that is noted.
+    /// Reads variables as the isolation level requires. If the run cannot continue, records the interrupt.
     pub(super) async fn fetch(&self, keys: &[Key]) -> Result<(), Interrupt> {
         let fetched = self.fetch_consistently(keys).await;
         if let Err(interrupt) = &fetched {
@@ -193,7 +194,7 @@ impl Transaction {
         let (revision, found) = self.read(keys).await?;
         {
             let mut run = self.run();
-            // An absent variable does not tell since when.
+            // An absent variable does not show when it was deleted.
             let was_so = |found: &Variable, at| found.mod_revision > 0 && found.mod_revision <= at;
             let is_consistent = run.snapshot.is_none_or(|at| {
                 revision == at || revision > at && found.iter().all(|found| was_so(found, at))
@@ -207,8 +208,7 @@ impl Transaction {
         self.extend_snapshot(revision, found).await
     }
 
-    /// Takes in variables that were read at a later revision than the others, if there is a revision at which
-    /// all of them are so.
+    /// Adds variables that were read at a later revision, if there is a revision at which all reads are still valid.
     async fn extend_snapshot(&self, read_at: u64, found: Vec<Variable>) -> Result<(), Interrupt> {
         loop {
             let mut all: BTreeSet<Key> = self.run().reads.keys().cloned().collect();
@@ -217,7 +217,7 @@ impl Transaction {
             let read = commit::read_versions(&self.client, &asked).await;
             let (revision, now) = read.map_err(Interrupt::Read)?;
             let mut run = self.run();
-            // The function may read several at a time.
+            // The function may have read more variables concurrently.
             if !run.reads.keys().all(|key| all.contains(key)) {
                 continue;
             }
@@ -228,7 +228,7 @@ impl Transaction {
                 return Err(Interrupt::Moved);
             }
             run.snapshot = Some(revision);
-            // Nobody has asked whether it still holds.
+            // The prefetched variables were not validated at the new revision.
             run.beforehand.clear();
             run.note(read_at, found, true);
             return Ok(());
@@ -245,7 +245,7 @@ impl Transaction {
 }
 
 impl Run {
-    /// Has what was read beforehand be read by this run.
+    /// If `key` was prefetched, counts it as read by this run.
     fn ask_for(&mut self, key: &Key) {
         if let Some((key, found)) = self.beforehand.remove_entry(key) {
             self.reads.insert(key, found);
@@ -262,7 +262,7 @@ impl Run {
         }
     }
 
-    /// What it writes and has not read, once what was read beforehand is taken for read.
+    /// Returns the keys that were written but not read. Prefetched keys that were written count as read.
     pub(super) fn unread_writes(&mut self) -> Vec<Key> {
         let written: Vec<Key> = self.writes.keys().cloned().collect();
         written.iter().for_each(|key| self.ask_for(key));
@@ -278,7 +278,7 @@ impl Run {
 
     pub(super) fn plan(&self, isolation: Isolation, writes: Writes) -> Plan {
         let mut plan = Plan::new();
-        // What is not compared may be otherwise by now.
+        // A variable that is not compared may have changed, so its write is never skipped.
         let compared = match isolation {
             Isolation::ReadCommitted => &BTreeMap::new(),
             Isolation::SerializableSnapshot
@@ -288,7 +288,7 @@ impl Run {
         plan = compared.values().fold(plan, Plan::expect);
         for (key, content) in &self.writes {
             let is_there_already = compared.get(key).is_some_and(|read| read.content == *content);
-            // To delete what is not there is no write either way.
+            // Deleting an absent variable is skipped in both modes.
             if is_there_already && (writes == Writes::Changed || content.is_none()) {
                 continue;
             }
@@ -303,7 +303,7 @@ impl Run {
 
 #[cfg(test)]
 mod tests {
-    //! What a run comes to, at each level.
+    //! Tests of the plan that a run produces at each isolation level.
 
     use super::*;
 

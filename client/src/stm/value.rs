@@ -1,4 +1,4 @@
-//! Variables and what they hold.
+//! Variables and their values.
 
 use std::fmt;
 use std::sync::Arc;
@@ -122,7 +122,7 @@ impl Codec {
         }
     }
 
-    /// A tag that this release does not know is bytes to it.
+    /// Treats a codec that this release does not know as plain bytes.
     fn from_wire(codec: i32) -> Codec {
         match proto::Codec::try_from(codec) {
             Ok(proto::Codec::Json) => Codec::Json,
@@ -133,7 +133,7 @@ impl Codec {
 }
 
 impl Variable {
-    /// As it came; `has_value` says whether its value did.
+    /// Converts a variable from the wire. `has_value` says whether its value was included.
     pub(super) fn from_wire(variable: proto::Variable, has_value: bool) -> Variable {
         let proto::Variable { key, version, mod_revision, codec, value } = variable;
         let content = Content::new(Codec::from_wire(codec), value);

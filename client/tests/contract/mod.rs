@@ -1,7 +1,7 @@
-//! What every store promises, whatever it keeps its objects in.
+//! The contract that every object store must satisfy.
 //!
-//! Each check is given a way to open stores: the same place twice is the same objects, as two processes
-//! would see them, and another place is an empty store.
+//! Each check gets a function that opens stores by location. Opening the same location twice gives the same objects, as
+//! two processes would see them. A new location is an empty store.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -14,7 +14,7 @@ use holdfast_client::persistence::{
     EncodeError, Error, Filter, Id, Identity, Object, Persistable, Store, Tree,
 };
 
-/// Opens the store of a place.
+/// Opens the store at a location.
 pub(crate) type Open<'a> = &'a (dyn Fn(&str) -> Arc<dyn Store> + Sync);
 
 type Check = for<'a> fn(Open<'a>) -> BoxFuture<'a, ()>;
@@ -39,7 +39,7 @@ const CHECKS: [(&str, Check); 16] = [
     ("a tree is seen whole", |open| whole(open).boxed()),
 ];
 
-/// Makes all checks, one after the other.
+/// Runs all checks in sequence.
 pub(crate) async fn all(open: Open<'_>) {
     for (name, check) in CHECKS {
         eprintln!("contract: {name}");
@@ -112,7 +112,7 @@ async fn keeps_its_id(open: Open<'_>) {
     assert_eq!(store.save(&job).await.unwrap(), id);
     let found = store.load(id).await.unwrap().into_root();
     assert_eq!((found.class_name.as_str(), found.body.as_slice()), ("Other", &b"two"[..]));
-    // Also one that was made from what was loaded.
+    // An object rebuilt from a loaded one keeps its id too.
     let copy = object("Job", "three").with_id(id);
     assert_eq!(store.save(&copy).await.unwrap(), id);
     assert_eq!(store.load(id).await.unwrap().root().body, b"three");
@@ -129,14 +129,14 @@ async fn replace(open: Open<'_>) {
     let found = store.load(id).await.unwrap().into_root();
     assert_eq!((found.id, found.body.as_slice()), (id, &b"second"[..]));
     assert_eq!(second.id(), Some(own), "its own id stays");
-    // An object without an id gets none by this, and what refers to it is stored as it should be.
+    // Replacing does not give an object an id, but its children are stored normally.
     let child = parent("child", &[]);
     let nameless = parent("nameless", &[&child]);
     store.replace(id, &*nameless).await.unwrap();
     assert_eq!(nameless.id(), None);
     let tree = store.load(id).await.unwrap();
     assert_eq!(tree.root().children, [child.id().unwrap()]);
-    // Also where there is nothing any more.
+    // Replacing also works after the object was removed.
     store.remove(id).await.unwrap();
     store.replace(id, &first).await.unwrap();
     assert_eq!(store.load(id).await.unwrap().root().body, b"first");
@@ -170,7 +170,7 @@ async fn unissued(open: Open<'_>) {
     assert!(matches!(refused, Err(Error::UnissuedId { id, .. }) if id == far), "{refused:?}");
     let refused = store.replace(far, &job).await;
     assert!(matches!(refused, Err(Error::UnissuedId { .. })), "{refused:?}");
-    // Nothing of a tree is stored either.
+    // No part of a tree with such an id is stored.
     let child = Arc::new(object("Job", "child").with_id(far));
     let refused = store.save(&*parent("root", &[&child])).await;
     assert!(matches!(refused, Err(Error::UnissuedId { .. })), "{refused:?}");
@@ -196,7 +196,7 @@ async fn children(open: Open<'_>) {
     assert!(right.metadata.is_empty(), "what is ours is not shown");
     // A child is an object like any other.
     assert_eq!(bodies(&store.load(ids[0]).await.unwrap()), ["shared"]);
-    // Removing a parent leaves it.
+    // Removing a parent keeps the child.
     store.remove(id).await.unwrap();
     assert_eq!(store.load(ids[2]).await.unwrap().len(), 2);
 }
@@ -261,7 +261,7 @@ async fn circle(open: Open<'_>) {
         let built = tree.build(|_, _: Vec<Arc<()>>| Ok::<_, Error>(()));
         assert!(matches!(built, Err(Error::Cycle { .. })), "{built:?}");
     }
-    // So that the memory is freed.
+    // Break the cycle, so that the memory is freed.
     here.children.lock().unwrap().clear();
 }
 
@@ -348,7 +348,7 @@ async fn sizes(open: Open<'_>) {
         assert!(store.load(id).await.unwrap().root().body == big.body, "{size}");
         all.push(big);
     }
-    // All together are far more than one message holds.
+    // Together they far exceed one message.
     let root = parent("root", &all.iter().collect::<Vec<_>>());
     let id = store.save(&*root).await.unwrap();
     let tree = open("sizes").load(id).await.unwrap();
@@ -369,7 +369,7 @@ async fn too_large(open: Open<'_>) {
         said.contains("67,108,865") && said.contains("67,108,864") && said.contains("Huge"),
         "{said}"
     );
-    // Also in a tree, of which nothing is stored, and nothing has an id.
+    // The same inside a tree: nothing is stored, and no object gets an id.
     let leaf = parent("leaf", &[]);
     let root = parent("root", &[&leaf, &huge]);
     assert!(matches!(store.save(&*root).await, Err(Error::TooLarge { .. })));
@@ -406,7 +406,7 @@ async fn together(open: Open<'_>) {
     assert_eq!(stores[1].list(&Filter::default()).await.unwrap().len(), saved.len());
 }
 
-// P3: whoever loads a tree while it is saved anew sees all of it as it was before, or after.
+// P3: a load during a save sees either the whole old tree or the whole new one.
 async fn whole(open: Open<'_>) {
     const ROUNDS: usize = 40;
     let (writer, reader) = (open("whole"), open("whole"));
@@ -436,7 +436,7 @@ async fn whole(open: Open<'_>) {
         loop {
             let found = match reader.load(id).await {
                 Ok(found) => bodies(&found),
-                // It says so rather than show parts of two.
+                // The store fails rather than mix two trees.
                 Err(Error::Unsteady { .. }) => continue,
                 Err(error) => panic!("{error}"),
             };

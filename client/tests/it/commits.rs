@@ -1,5 +1,5 @@
-//! What a commit of variables may be said to have come to: applied, busy, in conflict, uncertain; and that
-//! committing again settles it exactly once. // T2 T3 G5
+//! The outcomes of a commit: applied, busy, conflict or uncertain. Committing again resolves an uncertain commit, and
+//! applies it exactly once. // T2 T3 G5
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
 }
 
-/// A copy of x that holds the number and is not committed.
+/// Returns an uncommitted copy of x, set to `number`.
 async fn changed(client: &holdfast_client::Client, number: u32) -> Result<Value, Error> {
     let mut x = client.stm().with_budget(HANG).usevar(&key("x")).await?;
     x.set(&number).expect("a number is JSON");
@@ -27,7 +27,7 @@ fn numbers(node: &Node) -> Vec<(u64, u64)> {
     node.seen("commit").iter().map(Seen::number).collect()
 }
 
-// T3: a reply that was lost is asked for again, under the same number.
+// T3: after a lost reply, the commit is resent with the same seq.
 #[tokio::test]
 async fn lost_reply_is_asked_for_again() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -42,7 +42,7 @@ async fn lost_reply_is_asked_for_again() -> Result<(), Error> {
     Ok(())
 }
 
-// As a commit, within the budget and not the client's time-out.
+// Like a commit, the read fails after the budget rather than the client's time-out.
 #[tokio::test]
 async fn reading_a_copy_fails_within_the_budget_if_no_node_can_be_reached() {
     let store = client_of(vec![closed_address()]).with_timeout(Duration::from_secs(600)).stm();
@@ -56,7 +56,7 @@ async fn reading_a_copy_fails_within_the_budget_if_no_node_can_be_reached() {
     assert!(errors.iter().all(|e| matches!(e, Error::Unavailable { .. })), "{errors:?}");
 }
 
-// T3: busy is said soon, and only of what no node has.
+// T3: busy is reported promptly, and only for a commit that no node can apply.
 #[tokio::test]
 async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -72,14 +72,14 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let took = began.elapsed();
     assert!(took >= BUDGET && took < bound(BUDGET + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
-    // A node may hold it for nearly as long as it is told, and its no has to come back within the budget:
-    // one that came 10 ms too late left the commit uncertain.
+    // A node may hold the commit for almost its whole timeout, and the rejection must arrive within the budget. A
+    // rejection that came 10 ms late once left the commit uncertain.
     let told = node.seen("commit")[0].timeout;
     assert!(
         told <= BUDGET - Duration::from_millis(20) && (told > BUDGET / 2 || !is_timed()),
         "{told:?}"
     );
-    // It is a new commit.
+    // The retry is a new commit.
     node.always(Action::Grant);
     in_time(x.commit()).await.expect("there is one again");
     assert_eq!(x.version(), 1);
@@ -90,7 +90,7 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: what may have been applied is neither busy nor applied; committing again settles it.
+// T3: a commit that may have been applied is reported as uncertain, and committing again resolves it.
 #[tokio::test]
 async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -103,7 +103,7 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
     }
     assert!(x.is_changed() && x.version() == 0);
 
-    // Others go on meanwhile, in a session of their own.
+    // Other writes continue meanwhile, in a new session.
     node.always(Action::Grant);
     let mut other = client.stm().usevar(&key("other")).await?;
     other.set(&1).expect("JSON");
@@ -121,7 +121,7 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
     Ok(())
 }
 
-// T3: what the copy was made to hold since is committed on top of what was settled.
+// T3: later changes to the copy are committed after the uncertain commit is resolved.
 #[tokio::test]
 async fn later_change_is_committed_after_the_uncertain_one() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -137,7 +137,7 @@ async fn later_change_is_committed_after_the_uncertain_one() -> Result<(), Error
     Ok(())
 }
 
-// T3: so does a commit whose future was dropped.
+// T3: committing again also resolves a commit whose future was dropped.
 #[tokio::test]
 async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -154,7 +154,7 @@ async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: a definite answer to a later copy does not make a lost one busy.
+// T3: after a lost attempt, a definite answer to a later attempt does not make the commit busy.
 #[tokio::test]
 async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -166,7 +166,7 @@ async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: when the session is gone nobody remembers, but a variable that is as it was tells.
+// T3: once the session is gone the outcome is forgotten, but an unchanged variable proves that nothing was applied.
 #[tokio::test]
 async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error> {
     for was_applied in [false, true] {
@@ -181,7 +181,7 @@ async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error>
         let error = in_time(x.commit()).await.expect_err("the session is gone");
         match was_applied {
             false => assert!(matches!(&error, CommitError::BusyRetry { .. }), "{error:?}"),
-            // Or it was somebody else who wrote.
+            // The change may also be another client's write.
             true => {
                 assert!(matches!(&error, CommitError::CommitUncertain { .. }), "{error:?}");
                 assert!(error.to_string().contains("read the variables again"), "{error}");
@@ -208,7 +208,7 @@ async fn conflict_names_the_variables_and_carries_them() -> Result<(), Error> {
     Ok(())
 }
 
-// T4: a transaction that is uncertain can be settled, and is applied once.
+// T4: an uncertain transaction can be resolved, and is applied once.
 #[tokio::test]
 async fn uncertain_transaction_can_be_settled() -> Result<(), Error> {
     let node = Node::start(1).await;

@@ -1,4 +1,4 @@
-//! Whom a client asks: the leader if it knows it, others when a node is gone, hangs or is foreign.
+//! Which node a client asks: the leader if known, and others when a node is down, hung or in another cluster.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,7 @@ async fn leader_hint_of_an_error_is_followed_within_the_call() -> Result<(), Err
     let client = client(&[&follower]);
     let written = client.state().set(1, "key", "value").await?;
     assert!(written.written);
-    // Nothing was carried out at the follower, yet a copy had been sent there.
+    // The follower was asked first but executed nothing, so the leader sees each call once.
     assert_eq!(leader.seen("open_session").len(), 1);
     assert_eq!(leader.seen("set_state").len(), 1);
     Ok(())
@@ -77,7 +77,7 @@ async fn hung_node_costs_an_attempt_and_not_the_deadline() -> Result<(), Error> 
     assert_eq!((first.len(), second.len()), (1, 1));
     assert!(!first[0].is_resent() && second[0].is_resent());
     assert_eq!(first[0].seq(), second[0].seq());
-    // From then on the sound one is asked first.
+    // From then on the healthy node is asked first.
     in_time(client.state().set(1, "key", "other")).await?;
     assert_eq!((hung.seen("set_state").len(), sound.seen("set_state").len()), (1, 2));
     Ok(())
@@ -113,7 +113,7 @@ async fn answers_of_another_cluster_are_thrown_away() -> Result<(), Error> {
     let error = client.state().get(1, "key").await.expect_err("only the foreign one answers");
     assert!(matches!(&error, Error::Unavailable { .. }), "{error:?}");
     assert!(error.to_string().contains("belongs to cluster another"), "{error}");
-    // Neither are its refusals.
+    // The other cluster's refusals are ignored too.
     theirs.always(theirs.refusal(tonic::Code::NotFound, "UNKNOWN_OBJECT"));
     let error = client.state().get(1, "key").await.expect_err("only the foreign one answers");
     assert!(matches!(&error, Error::Unavailable { .. }), "{error:?}");
@@ -163,7 +163,7 @@ async fn status_asks_one_node_only() -> Result<(), Error> {
     Ok(())
 }
 
-// A refusal that follows a lost copy of a membership change proves nothing.
+// A refusal after a lost attempt of a membership change proves nothing.
 #[tokio::test]
 async fn membership_change_lost_and_then_refused_is_unknown() {
     let node = Node::start(1).await;

@@ -1,4 +1,4 @@
-//! A lease as its holder counts it.
+//! Tests of how a holder tracks its lease's expiry.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -34,7 +34,7 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     let opened = node.seen("open_lease");
     assert_eq!(opened.len(), 1);
     assert_eq!(in_time(holder.lost()).await, Loss::Expired);
-    // The cluster's own count began after ours: with the grant, which came before `open` returned.
+    // The cluster's countdown began after the holder's, at the grant, which preceded the return of `open`.
     let told = begun.elapsed();
     assert!(told >= TTL - TTL / 100 - Duration::from_millis(10), "too early: {told:?}");
     assert!(!holder.is_live() && holder.check().is_err());
@@ -42,7 +42,7 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     Ok(())
 }
 
-// M5: it does not matter when anybody looks; the count ends before the ttl has run from the grant.
+// M5: the holder's expiry is less than one TTL after the grant, regardless of when it is checked.
 #[tokio::test]
 async fn count_begins_before_the_first_transmission() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -93,7 +93,7 @@ async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error
     let error = holder.claim(3).await.expect_err("lost");
     assert!(matches!(error, Error::LeaseLost { lease: 5, applied: Applied::No }), "{error:?}");
     assert_eq!(node.seen("claim").len(), 0, "it was not even sent");
-    // Two renewal periods more.
+    // Wait two more renewal periods.
     tokio::time::sleep(TTL).await;
     assert!(!holder.is_live());
     assert_eq!(holder.lost().await, Loss::Expired);
@@ -145,7 +145,7 @@ async fn claim_that_the_lease_does_not_outlive_is_lost_with_it() -> Result<(), E
     let client = client(&[&node]);
     let holder = open(&client, TTL).await?;
     let error = in_time(holder.claim(3)).await.expect_err("it hangs");
-    // Whichever of the two ends first, nobody believes to own anything.
+    // Whether the claim or the lease ends first, the holder does not believe that it owns anything.
     assert_eq!(error.applied(), Applied::Unknown);
     in_time(holder.lost()).await;
     Ok(())
@@ -171,7 +171,7 @@ async fn dropped_holder_renews_no_more() -> Result<(), Error> {
     let holder = open(&client, TTL).await?;
     node.await_seen("keep_alive", 1).await;
     drop(holder);
-    // A renewal that was just on its way may still come in.
+    // A renewal that was in flight may still arrive.
     tokio::time::sleep(TTL / 5).await;
     let seen = node.seen("keep_alive").len();
     tokio::time::sleep(TTL).await;
@@ -214,7 +214,7 @@ async fn other_instance_is_named() -> Result<(), Error> {
     Ok(())
 }
 
-// L6: a loss was reported only to a program that asked.
+// L6: a loss used to be reported only if the program asked for it.
 #[tokio::test]
 async fn loss_is_logged_once_even_if_the_runtime_was_blocked() -> Result<(), Error> {
     tracing::subscriber::set_global_default(Warnings).expect("no other test sets one");

@@ -1,4 +1,4 @@
-//! Listings of a store on a cluster whose streams break: P2 and P6 as its client sees them.
+//! Listings of a cluster store with broken streams: P2 and P6 from the client's side.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn listed_after(node: &Node) -> Vec<u64> {
     node.seen(LIST)[1..].iter().map(after_id).collect()
 }
 
-/// All that a stream of records hands out, and the error that it ends with.
+/// Returns everything that a record stream yields, and its final error, if any.
 async fn drain(store: &ClusterStore) -> (Vec<u64>, Option<Error>) {
     let (mut ids, mut error) = (Vec::new(), None);
     let mut records = store.records(Filter::default());
@@ -62,7 +62,7 @@ async fn listing_that_breaks_before_its_first_record_is_begun_anew() {
     assert_eq!(listed_after(&node), [0; 2 * 3]);
 }
 
-// P2 P6: the same revision is the same objects, whoever has it.
+// P2 P6: every node has the same objects at the same revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_goes_on_at_its_revision() {
     let (node, store) = cluster().await;
@@ -74,7 +74,7 @@ async fn listing_goes_on_at_its_revision() {
     assert_eq!(listed_after(&node), [0, all[999], all[999], all[1999]]);
 }
 
-// P2: what is of two revisions is never shown as one listing.
+// P2: a listing never mixes two revisions.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_whose_revision_is_gone_says_so_and_ends() {
     let (node, store) = cluster().await;
@@ -97,13 +97,13 @@ async fn listing_whose_revision_is_gone_says_so_and_ends() {
     let said = error.to_string();
     assert!(said.contains("broke off after 2000 objects") && said.contains("list again"), "{said}");
     assert!(said.contains("node 1: broken off") && !said.contains("did not answer"), "{said}");
-    // Again, it is whole.
+    // A second listing is complete.
     let (listed, error) = drain(&store).await;
     assert!(error.is_none(), "{error:?}");
     assert_eq!(listed.len(), COUNT + 1);
 }
 
-// P6: it is waited for another node, and the time that is told is the time that it was waited.
+// P6: the listing waits for another node, and the error reports how long it waited.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_goes_on_nowhere_was_waited_for() {
     const WAIT: Duration = Duration::from_secs(1);

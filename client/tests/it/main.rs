@@ -1,4 +1,4 @@
-//! The client against nodes that do what a test tells them to: one file for each promise.
+//! Tests of the client against scripted fake nodes, with one file for each guarantee.
 
 mod commits;
 mod failover;

@@ -1,4 +1,5 @@
-//! A client belongs to one cluster: it says which, and changes over when another one has replaced it. // G4, G5
+//! A client belongs to one cluster. It names that cluster in its calls, and switches if the cluster is replaced. // G4,
+//! G5
 
 use std::time::Duration;
 
@@ -111,13 +112,13 @@ async fn copy_of_a_variable_is_of_its_cluster() -> Result<(), Box<dyn std::error
     copy.set(&1)?;
     copy.commit().await?;
     node.replace(OTHER);
-    // The same version and revision as the copy has.
+    // Give the new cluster's variable the same version and revision as the copy.
     let write = || Plan::new().put(key.clone(), Content::json(&5).expect("a number"));
     client(&[&node]).stm().prepare(write()).commit().await?;
     copy.set(&2)?;
     let error = in_time(copy.commit()).await.expect_err("it was read elsewhere");
     assert!(error.to_string().contains(OTHER), "{error}");
-    // A transaction begins anew by itself, and what compares nothing is simply sent.
+    // A transaction restarts automatically, and a commit without comparisons is simply sent.
     let add = async |transaction: holdfast_client::stm::Transaction| {
         let sum = transaction.get::<i64>(&key).await?.unwrap_or(0) + 1;
         transaction.put(&key, &sum)?;
@@ -164,7 +165,7 @@ async fn cluster_that_may_be_out_of_reach_is_not_left() -> Result<(), Error> {
     two.replace(OTHER);
     let client = client.with_timeout(HANG);
     let moves = async {
-        // The third may cut off a copy of the first call, and nobody can tell what became of that.
+        // The third node may cut off an attempt of the first call, which leaves its outcome unknown.
         while let Err(error) = client.state().get_object_id("name", "class").await {
             assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
         }
@@ -195,7 +196,7 @@ async fn endpoints_of_two_clusters_are_an_error_that_names_both() -> Result<(), 
     fails_with_both(&client, &[&one, &two]).await;
     let changes = |node: &Node| node.seen("set_state").len() + node.seen("remove_member").len();
     assert_eq!((changes(&one), changes(&two)), (0, 0));
-    // Once that is mended the same client works.
+    // Once that is fixed, the same client works.
     two.state().header.cluster_id = CLUSTER.to_owned();
     let works = async {
         while client.state().set(OBJECT, "key", "value").await.is_err() {

@@ -22,7 +22,7 @@ async fn silence_until_the_deadline_is_unknown() {
     assert!(error.to_string().contains(&format!("{}: no answer", node.address)), "{error}");
 }
 
-// G5: what an endpoint said before it fell silent may be the cause, and is not lost.
+// G5: an endpoint's last answer before it went silent is kept, because it may explain the failure.
 #[tokio::test]
 async fn silence_does_not_hide_what_was_said_before() {
     let node = Node::start(1).await;
@@ -51,7 +51,7 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
     assert!(seen[1..].iter().all(|attempt| attempt.is_resent()));
 }
 
-// G5: the no to a copy that is sent just before the deadline would come too late.
+// G5: the rejection of an attempt sent just before the deadline would arrive too late.
 #[tokio::test]
 async fn late_no_is_not_followed_by_another_attempt() {
     let (node, gate) = (Node::start(1).await, Gate::default());
@@ -104,7 +104,7 @@ async fn refusal_says_why() {
     assert_eq!(node.seen("set_state").len(), 1);
 }
 
-// G5: the copy in the air may have been applied.
+// G5: the attempt in flight may have been applied.
 #[tokio::test]
 async fn refusal_waits_for_the_attempts_in_flight() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
@@ -115,7 +115,7 @@ async fn refusal_waits_for_the_attempts_in_flight() -> Result<(), Error> {
     let state = client.state();
     let (written, ()) = tokio::join!(in_time(state.set(1, "key", "value")), async {
         two.await_seen("set_state", 1).await;
-        // Time for the refusal to arrive, and for a copy that must not follow it.
+        // Allow time for the refusal to arrive, and for any wrongly sent further attempt.
         tokio::time::sleep(Duration::from_millis(50)).await;
         gate.open();
     });
@@ -133,8 +133,7 @@ fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     gate
 }
 
-// G4, S3: an answer to the first copy may have left no outcome behind, so that the second one would
-// still be carried out.
+// G4, S3: the answer to the first attempt may have left no stored outcome, so the second could still be executed.
 #[tokio::test]
 async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
@@ -177,7 +176,7 @@ async fn expired_session_is_reported_and_the_write_not_moved() -> Result<(), Err
     let error = in_time(client.state().set(1, "key", "first")).await.expect_err("expired");
     assert!(matches!(&error, Error::SessionExpired { session: 100, .. }), "{error:?}");
     assert_eq!(error.applied(), Applied::No);
-    // The next write opens a session of its own, and begins to count again.
+    // The next write opens a new session, and numbering restarts.
     in_time(client.state().set(1, "key", "second")).await?;
     let seen = node.seen("set_state");
     let texts: Vec<_> = seen.iter().map(Seen::value).collect();
@@ -202,7 +201,7 @@ async fn dropped_write_is_given_up() -> Result<(), Error> {
     in_time(client.state().set(1, "key", "next")).await?;
     let seen = node.seen("set_state");
     assert_eq!(seen.iter().map(Seen::value).collect::<Vec<_>>(), ["dropped", "next"]);
-    // A copy of it that is still on its way is stale from here on, which only the log can tell.
+    // Any attempt still in flight is now stale, which the cluster can learn only through the log.
     assert_eq!(seen[1].context.map(|c| (c.seq, c.first_incomplete)), Some((2, 2)));
     assert!(seen[1].is_resent());
     in_time(client.state().set(1, "key", "last")).await?;

@@ -1,4 +1,4 @@
-//! Objects in files: what every store promises, and what is special about a directory.
+//! Tests of the file store: the common store contract, and behaviour specific to directories.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -55,13 +55,13 @@ async fn damaged_file_is_no_load_error_and_names_itself() -> TestResult {
         assert!(matches!(error, Error::Damaged { .. }), "{error:?}");
         assert!(error.to_string().contains(&path.display().to_string()), "{error}");
     }
-    // It can be mended, and removed.
+    // The object can be repaired and removed.
     store.replace(id, &Object::new("Job", b"new".to_vec())).await?;
     assert_eq!(store.load(id).await?.root().body, b"new");
     Ok(())
 }
 
-// P3: a save that is given up in the middle leaves all of the tree, or nothing.
+// P3: a save that is cancelled midway stores either the whole tree or nothing.
 #[tokio::test]
 async fn dropped_save_leaves_no_part() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -85,7 +85,7 @@ async fn dropped_save_leaves_no_part() -> TestResult {
         }
         drop(save);
     }
-    // Whatever goes on in the background is done before this.
+    // Any background work finishes before this save.
     store.save(&whole).await?;
     let leaves = Filter { class_name: Some("Leaf".to_owned()), ..Filter::default() };
     let roots = Filter { class_name: Some("Root".to_owned()), ..Filter::default() };

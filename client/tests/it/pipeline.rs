@@ -1,4 +1,4 @@
-//! Small calls share a stream with a node that knows such streams. // G5
+//! Small calls share a stream if the node supports it. // G5
 
 use holdfast_client::Error;
 use holdfast_proto::v1;
@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use crate::fake::{Action, Node, Seen, client, in_time};
 
-/// Longest value that goes on the stream, with room for what is beside it in its request.
+/// Longest value that is sent on the stream, leaving space for the rest of its request.
 const SMALL_BYTES: usize = (64 << 10) - 64;
 
 async fn start() -> Node {

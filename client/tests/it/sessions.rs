@@ -53,7 +53,7 @@ async fn first_incomplete_waits_for_the_slowest_write() -> Result<(), Error> {
     Ok(())
 }
 
-// G4: a call ends before its session could.
+// G4: a call ends before its session can expire.
 #[tokio::test]
 async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -70,7 +70,7 @@ async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
 #[tokio::test]
 async fn session_that_may_have_expired_is_replaced() -> Result<(), Error> {
     let node = Node::start(1).await;
-    // Too old to begin a write after half of this.
+    // After half of this time, the session is too old for a new write.
     node.state().session_idle_ms = 2000;
     let client = client(&[&node]);
     in_time(client.state().set(1, "key", "first")).await?;
@@ -101,7 +101,7 @@ async fn update_counts_every_call_once() -> Result<(), Error> {
     let node = Node::start(1).await;
     let mut updates = JoinSet::new();
     for _ in 0..8 {
-        // Clients of their own, so that they race.
+        // Separate clients, so that they race.
         let state = client(&[&node]).with_timeout(Duration::from_secs(60)).state();
         updates.spawn(async move {
             for _ in 0..10 {

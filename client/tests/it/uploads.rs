@@ -1,5 +1,4 @@
-//! The store on a cluster against nodes that break off, forget and refuse: P1 to P3 and P6 as its client sees
-//! them.
+//! The cluster store against nodes that disconnect, forget and refuse: P1 to P3 and P6 from the client's side.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +61,7 @@ async fn client_of_a_cluster_keeps_the_contract() {
     contract::all(&open).await;
 }
 
-// P3: what was answered is not sent again, and what was not is.
+// P3: only unacknowledged pieces are sent again.
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_upload_goes_on_behind_what_was_answered() {
     let (node, store) = cluster().await;
@@ -78,11 +77,11 @@ async fn broken_upload_goes_on_behind_what_was_answered() {
     let streams: Vec<Vec<u64>> =
         streams.map(|stream| stream.iter().map(number).collect()).collect();
     let firsts: Vec<u64> = streams.iter().map(|stream| stream[0]).collect();
-    // 20 chunks; the object that names them comes behind, on a stream of its own.
+    // 20 chunks. The object that refers to them follows on a separate stream.
     assert_eq!(firsts, [1, 4, 7, 10, 13, 16, 19, 21]);
     for stream in &streams {
         assert!(stream.windows(2).all(|pair| pair[1] == pair[0] + 1), "{stream:?}");
-        // The window is 4 MiB, and opens with the answers.
+        // The window is 4 MiB, and advances with each answer.
         assert!(stream.len() <= 3 + 8, "{stream:?}");
     }
 }
@@ -104,7 +103,7 @@ async fn lapsed_upload_is_begun_anew() {
     comes_back(&store, &object).await;
     assert_eq!(node.seen("open_upload").len(), 3);
 
-    // Not for ever. The object keeps its id, and can be saved again.
+    // Retries are limited. The object keeps its id, and can be saved again.
     let object = large(5);
     let error = in_time(store.save(&object)).await.expect_err("all of them lapse");
     let said = error.of_call().and_then(|error| error.reason()).map(str::to_owned);
@@ -137,7 +136,7 @@ async fn broken_load_is_begun_anew() {
     assert_eq!(node.seen("load_objects").len(), 4);
 }
 
-// P3: parts of two trees are never shown as one.
+// P3: a load never mixes two trees.
 #[tokio::test(flavor = "multi_thread")]
 async fn load_under_which_all_changes_is_given_up() {
     let (node, store) = cluster().await;
@@ -148,7 +147,7 @@ async fn load_under_which_all_changes_is_given_up() {
     node.state().objects.is_restless = true;
     let error = in_time(store.load(id)).await.expect_err("its leaf is never of its revision");
     assert!(matches!(error, Error::Unsteady { tries: 16, .. }), "{error:?}");
-    // Alone it is what it is.
+    // The root can still be loaded without its children.
     assert_eq!(store.load_alone(id).await.expect("it loads").body, b"root");
 }
 
@@ -167,12 +166,12 @@ async fn nobody_there_is_no_load_error() {
     assert_eq!(object.id(), None, "there was nobody to give it one");
 }
 
-// P6: an upload is given up when nothing goes on, not because it takes long.
+// P6: an upload fails for lack of progress, not for taking long.
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_that_goes_nowhere_is_given_up() {
     let node = Node::start(1).await;
     let store = store(&node.address, SHORT);
-    // So that it has ids and a session.
+    // Save once, so that the store has ids and a session.
     in_time(store.save(&Object::new("Small", b"".to_vec()))).await.expect("it is saved");
     end_uploads_after(&node, 0);
     let error = in_time(store.save(&large(4))).await.expect_err("no message is answered");
@@ -180,7 +179,7 @@ async fn upload_that_goes_nowhere_is_given_up() {
     assert!(error.to_string().contains(&node.address), "{error}");
 }
 
-// G5: what is not known of a step before the save is no doubt about the save.
+// G5: an unknown outcome of a preparatory step does not make the save's outcome unknown.
 #[tokio::test(flavor = "multi_thread")]
 async fn save_that_got_no_ids_was_not_carried_out() {
     let node = Node::start(1).await;

@@ -1,4 +1,4 @@
-//! What a recorder notes of calls on object state.
+//! Recorded calls on object state.
 
 use std::sync::Arc;
 
@@ -8,24 +8,24 @@ pub type Value = Arc<[u8]>;
 /// One call on one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// Who made it. All calls of one client belong to one session; it may make several at a time.
+    /// The calling client. All calls of a client share one session, and may run concurrently.
     pub client: usize,
-    /// The key: object and name, however they are spelt.
+    /// The key: object and name, in any notation.
     pub key: Arc<str>,
-    /// Before it was sent for the first time, in microseconds on the clock of the history.
+    /// The time just before it was first sent, in microseconds on the history's clock.
     pub invoked_us: u64,
-    /// What was asked.
+    /// The operation.
     pub op: Op,
-    /// What came of it.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
-/// What was asked of a key.
+/// An operation on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
     /// A linearizable read.
     Get,
-    /// Overwrite, unless another session's write came between.
+    /// Overwrite, unless a concurrent write of another session wins.
     Set {
         /// The new value.
         value: Value,
@@ -34,7 +34,7 @@ pub enum Op {
     SetIf {
         /// The new value.
         value: Value,
-        /// 0: if the key is absent.
+        /// The expected revision. 0 means that the key must be absent.
         if_revision: u64,
     },
     /// Write if the key is absent.
@@ -46,23 +46,23 @@ pub enum Op {
     Delete,
 }
 
-/// What came of a call.
+/// The outcome of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// There was an answer.
+    /// The call was answered.
     Returned {
-        /// When it was there, in microseconds on the clock of the history.
+        /// When the answer arrived, in microseconds on the history's clock.
         at_us: u64,
         /// The answer.
         answer: Answer,
     },
-    /// Definitely not carried out, now or later.
+    /// Definitely not applied, now or later.
     NotApplied,
-    /// No answer: it may have taken effect at any moment since it was sent, may yet, or never.
+    /// No answer. The call may take effect at any time after it was sent, or never.
     Unknown,
 }
 
-/// A value that stands, and the revision that wrote it.
+/// A key's current value, and the revision that wrote it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held {
     /// The value.
@@ -74,35 +74,35 @@ pub struct Held {
 /// The answer to a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// To [`Op::Get`]: there is nothing.
+    /// For [`Op::Get`]: the key is absent.
     Absent,
-    /// To [`Op::Get`].
+    /// For [`Op::Get`]: the key has a value.
     Found {
-        /// What stands.
+        /// The current value.
         held: Held,
-        /// The revision at which it does.
+        /// The revision of the read.
         revision: u64,
     },
-    /// To [`Op::Set`], [`Op::SetIf`] and [`Op::Create`]: the value given stands.
+    /// For [`Op::Set`], [`Op::SetIf`] and [`Op::Create`]: the key now has the given value.
     Written {
-        /// The revision that wrote it; an earlier one if the same value was there already.
+        /// The revision that wrote the value. It is an earlier one if the key already had that value.
         mod_revision: u64,
         /// The revision at which this was decided.
         revision: u64,
     },
-    /// To the same: nothing changed.
+    /// For the same operations: nothing changed.
     Lost {
-        /// What stands instead; none if the key is absent.
+        /// The current value, or `None` if the key is absent.
         held: Option<Held>,
         /// The revision at which this was decided.
         revision: u64,
     },
-    /// To [`Op::Delete`]: whether there was a value.
+    /// For [`Op::Delete`]: whether there was a value.
     Deleted(bool),
 }
 
 impl Call {
-    /// When its answer was there; `u64::MAX` if it never was.
+    /// When its answer arrived, or `u64::MAX` if it never did.
     #[must_use]
     pub fn returned_us(&self) -> u64 {
         match &self.outcome {
@@ -134,7 +134,7 @@ impl Call {
         }
     }
 
-    /// The value that it was to write.
+    /// The value that it tried to write.
     #[must_use]
     pub fn value(&self) -> Option<&Value> {
         match &self.op {
@@ -145,7 +145,7 @@ impl Call {
 }
 
 impl Answer {
-    /// The revision at which it is true; none where the API tells none.
+    /// The revision of its answer, or `None` if the API reports no revision.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         match self {

@@ -1,11 +1,11 @@
-//! What a check finds.
+//! The errors that a check can find.
 
 use std::fmt;
 
 /// Why a history does not pass.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It cannot have come about if the rule holds.
+    /// The history violates a rule.
     #[error("{rule} does not hold: {what}")]
     Broken {
         /// The rule.
@@ -13,7 +13,7 @@ pub enum Error {
         /// The calls that show it.
         what: String,
     },
-    /// The budget ran out before an order was found or all were ruled out.
+    /// The step budget ran out before a valid order was found or ruled out.
     #[error("undecided after {steps} steps: {what}")]
     Undecided {
         /// How many steps were taken.
@@ -28,7 +28,7 @@ impl Error {
         Error::Broken { rule, what: what.into() }
     }
 
-    /// The rule that does not hold; none if that was not decided.
+    /// The violated rule, or `None` if the check was undecided.
     #[must_use]
     pub fn rule(&self) -> Option<Rule> {
         match self {
@@ -38,31 +38,31 @@ impl Error {
     }
 }
 
-/// What is promised.
+/// The guarantees that are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
     /// G2, G4, S3, S4: the calls on a key fit into one order.
     Linearizable,
-    /// G6: an answer's revision is not below one that was seen before the call began, and a change's
-    /// is above it.
+    /// G6: an answer's revision is at least every revision seen before the call began, and a change's revision is
+    /// higher.
     RealTime,
     /// One revision writes one value under one key.
     OneWrite,
-    /// C4, M5: no two owners believe in the same change source at a time.
+    /// C4, M5: no two owners believe that they own the same change source at the same time.
     Exclusive,
     /// C5: each grant's token is above all earlier ones of its change source.
     FenceRises,
-    /// M5: nobody is told that a change source has moved on while its owner rightly believes in it.
+    /// M5: no client sees a change source reassigned while its owner rightly believes that it holds it.
     Held,
     /// S8: nothing is written under a fence after the next grant.
     Fenced,
-    /// W1: changes come in order, and none twice.
+    /// W1: changes arrive in order, without duplicates.
     InOrder,
     /// W1: no change is missing.
     Complete,
-    /// W1: no change was made up, and all watchers see the same.
+    /// W1: every reported change really happened, and all watchers see the same changes.
     True,
-    /// G2: what a read found is what the changes up to its revision amount to.
+    /// G2: a read's result matches the changes up to its revision.
     ReadsAgree,
 }
 

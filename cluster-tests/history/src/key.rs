@@ -1,14 +1,14 @@
-//! What one key does: the sequential meaning of the calls (S2–S4).
+//! The sequential specification of the calls on one key (S2–S4).
 //!
 //! # The model
-//! A key is absent, or has a value, the revision that wrote it, and the call that did. All answers
-//! carry revisions, which rise with every change of the whole cluster; so along one order of the
-//! calls they never fall, and a change's is above all that were seen before it. The revision of a
-//! value that was written by a call without an answer is not known until an answer tells it.
+//! A key is either absent, or has a value with the revision and the call that wrote it. All answers carry revisions,
+//! which rise with every change in the cluster. So revisions never fall along a valid order of calls, and a change's
+//! revision exceeds all seen before it. If an unanswered call wrote the value, its revision is unknown until a later
+//! answer reveals it.
 //!
 //! # What it leaves out
-//! Whether a set lost rightly is decided by who wrote the value that stands. If that is the loser's
-//! own session, it is decided by whether another one wrote at about that time at all.
+//! Whether a set rightly lost is judged by which session wrote the current value. If that is the loser's own session,
+//! the check only requires that another session wrote at about the same time.
 
 use crate::call::{Answer, Call, Held, Op, Value};
 
@@ -16,14 +16,14 @@ use crate::call::{Answer, Call, Held, Op, Value};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Key {
     present: Option<Present>,
-    /// The highest revision that an answer has told: later changes have higher ones.
+    /// The highest revision reported so far. Later changes have higher ones.
     floor: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Present {
     value: Value,
-    /// None: above the floor, and not told yet.
+    /// `None` if it is above the floor but not yet reported.
     mod_revision: Option<u64>,
     writer: Writer,
 }
@@ -36,8 +36,8 @@ struct Writer {
 }
 
 impl Key {
-    /// The key after a call that returned `answer`; none if it would have answered something else.
-    /// `raced` says whether a write of another session overlaps the call.
+    /// Returns the key's state after a call that returned `answer`, or `None` if that answer is impossible. `raced`
+    /// says whether a write of another session overlaps the call.
     #[must_use]
     pub fn answered(&self, call: &Call, answer: &Answer, raced: bool) -> Option<Key> {
         if answer.revision().is_some_and(|revision| revision < self.floor) {
@@ -76,7 +76,7 @@ impl Key {
         }
     }
 
-    /// The key after a call without an answer took effect, which may be no effect at all.
+    /// Returns the key's state after an unanswered call takes effect, which may change nothing.
     #[must_use]
     pub fn unanswered(&self, call: &Call) -> Key {
         let overwrite = |key: &Key, value: &Value| {
@@ -98,8 +98,8 @@ impl Key {
         }
     }
 
-    /// Whether a call without an answer, when it takes effect, leaves nothing of what the key was: it
-    /// comes to the same after anything else.
+    /// Whether an unanswered call would fully overwrite the key, so that the result does not depend on the earlier
+    /// state.
     pub(crate) fn would_be_overwritten(&self, call: &Call) -> bool {
         match &call.op {
             Op::Set { value } => {
@@ -110,7 +110,7 @@ impl Key {
         }
     }
 
-    /// The key, known to hold this at this revision; none if it does not.
+    /// Returns the state if the key can hold this value at this revision, or else `None`.
     fn holds(&self, held: &Held, revision: u64) -> Option<Key> {
         let present = self.present.as_ref().filter(|present| present.value == held.value)?;
         let is_it = match present.mod_revision {
@@ -127,7 +127,7 @@ impl Key {
         self.present.is_none().then_some(Key { present: None, floor })
     }
 
-    /// The key after a set that was carried out: it changes nothing if it has that value already.
+    /// Returns the state after an applied set, which changes nothing if the key already has that value.
     fn overwritten(
         &self,
         call: &Call,
@@ -140,7 +140,7 @@ impl Key {
         same.or_else(|| self.written(call, value, mod_revision, revision))
     }
 
-    /// The key with a value that this call wrote at this revision.
+    /// Returns the state after this call wrote a value at this revision.
     fn written(&self, call: &Call, value: &Value, mod_revision: u64, revision: u64) -> Option<Key> {
         let is_there = self.present.as_ref().is_some_and(|present| present.value == *value);
         let is_change = !is_there && mod_revision > self.floor && mod_revision <= revision;
@@ -148,7 +148,7 @@ impl Key {
         is_change.then_some(Key { present: Some(present), floor: revision })
     }
 
-    /// The key, known to be at this revision (0: absent); none if it is not.
+    /// Returns the state if the key can be at this revision (0 means absent), or else `None`.
     fn compared(&self, if_revision: u64) -> Option<Key> {
         let Some(present) = &self.present else {
             return (if_revision == 0).then(|| self.clone());
@@ -162,8 +162,8 @@ impl Key {
         }
     }
 
-    /// The key, if a set may lose to what stands there (S3): never to its own session's value, and
-    /// never to one that was acknowledged before it began.
+    /// Returns the state if a set may lose to the current value (S3). It never loses to a value acknowledged before it
+    /// began. For its own session's value, another session's write must overlap it.
     fn lost_race(&self, call: &Call, raced: bool) -> Option<&Key> {
         let writer = self.present.as_ref()?.writer;
         let is_race = match writer.client == call.client {

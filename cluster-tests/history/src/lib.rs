@@ -1,27 +1,27 @@
-//! Checks recorded histories: what clients asked of a cluster, what they were told, and when,
-//! against what Holdfast promises.
+//! Checks recorded client histories (calls, answers and their times) against Holdfast's guarantees.
 //!
 //! # The model
-//! A recorder (not here) notes every call of every client with the moment before it was sent and
-//! the moment its answer was there, all on one clock. A history is good if the calls could have
-//! been carried out one at a time, each at some moment between its two, with just these answers.
-//! What became of a call without an answer is not known: it may have taken effect at any moment
-//! after it began, or never.
+//! A recorder, outside this crate, notes every call with the time before it was sent and the time its answer arrived,
+//! all on one clock. A history is valid if the calls could have been executed one at a time, each between those two
+//! times, with exactly these answers. An unanswered call may have taken effect at any time after it began, or never.
 //!
 //! # Invariants
-//! - Nothing here reads a clock, files, or anything but its arguments.
-//! - A history that a correct cluster can bring about is never called broken.
-//! - A check that runs out of its budget says [`Error::Undecided`], which is an error: "not shown
-//!   to be wrong" is never taken for "right".
+//! - The checks read only their arguments: no clock and no files.
+//! - A history that a correct cluster can produce is never reported as broken.
+//! - A check that exhausts its budget fails with [`Error::Undecided`]. "Not shown to be wrong" never counts as "right".
 //!
 //! # Where things are
-//! `call` what a recorder notes of state calls · `key` what one key does (S1–S4) · `linear` the
-//! search for an order in which all calls on a key fit · `revisions` revisions against real time ·
-//! `tenures` leases, claims and fences · `streams` watches · `error` which rule was broken.
+//! - `call`: recorded state calls.
+//! - `key`: the specification of one key (S1–S4).
+//! - `linear`: the search for a valid order of the calls on a key.
+//! - `revisions`: revisions against real time.
+//! - `tenures`: leases, claims and fences.
+//! - `streams`: watches.
+//! - `error`: which rule was broken.
 //!
-//! It leaves out: order between keys, other than by revisions. Linearizability is local (Herlihy
-//! and Wing, *Linearizability: a correctness condition for concurrent objects*, 1990, theorem 1):
-//! if each key is linearizable, all are together.
+//! The order between keys is checked only through revisions. Linearizability is local (Herlihy and Wing,
+//! *Linearizability: a correctness condition for concurrent objects*, 1990, theorem 1): if each key is linearizable, so
+//! is the whole.
 
 #![forbid(unsafe_code)]
 

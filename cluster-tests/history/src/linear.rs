@@ -1,23 +1,20 @@
-//! The search for one order of the calls on a key in which every answer is right and no call comes
-//! before one that was over when it began.
+//! Searches for a linearization of the calls on one key: an order that respects real time and in which every answer is
+//! correct.
 //!
 //! # The model
-//! Wing and Gong, *Testing and verifying concurrent objects* (1993), with the memory of dead ends
-//! by Lowe, *Testing for linearizability* (2017): calls are taken one after the other, any that
-//! began before the first return among those left; what was reached without success is never tried
-//! again.
+//! The algorithm is from Wing and Gong, *Testing and verifying concurrent objects* (1993), with the cache of dead ends
+//! from Lowe, *Testing for linearizability* (2017). Each step takes a call that began before the earliest return among
+//! the remaining calls. A state that led nowhere is never tried again.
 //!
-//! A call without an answer may be taken at any moment after it began, or never. One that is taken
-//! must be *needed*: the next call must come to something else than it would have come to without.
-//! Otherwise leaving the call out leads to the same key with more calls left to choose from, so
-//! whatever follows can follow there too. That keeps hundreds of calls without answers cheap.
+//! An unanswered call may be taken at any time after it began, or never. It is taken only if it is *needed*, meaning
+//! that it changes the result of the next call. Otherwise, skipping it leads to the same state with more calls to
+//! choose from, so no order is missed. This keeps hundreds of unanswered calls cheap.
 //!
 //! # Invariants
-//! - Moments that are equal count as overlapping.
-//! - The order in which calls are tried (by the revisions of their answers) changes how long the
-//!   search takes, never what it finds.
-//! - The search takes at most as many steps as it is given, and remembers at most
-//!   [`DEAD_BYTES_MAX`] of dead ends; beyond that it may come to the same one again.
+//! - Equal timestamps count as overlapping.
+//! - Calls are tried in the order of their answers' revisions. This affects the search's speed, never its result.
+//! - The search stays within its step budget, and caches at most [`DEAD_BYTES_MAX`] of dead ends. Beyond that, it may
+//!   revisit a dead end.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -25,19 +22,19 @@ use crate::call::{Answer, Call, Outcome};
 use crate::error::{Error, Rule};
 use crate::key::Key;
 
-/// Steps that a check of one key may take in a test: some seconds. A good history takes about one
-/// step a call.
+/// Step budget for checking one key in a test, which takes a few seconds. A valid history needs about one step per
+/// call.
 pub const STEPS_MAX: u64 = 5_000_000;
-/// What the dead ends of one search may take, in bytes (256 MiB): far more than a good history
-/// needs, and no more than a machine for tests has to spare.
+/// Memory limit for the dead ends of one search (256 MiB). It is far more than a valid history needs, and still
+/// affordable on a test machine.
 const DEAD_BYTES_MAX: usize = 256 << 20;
-/// How many calls a broken history names.
+/// How many calls the error for a broken history lists.
 const NAMED_MAX: usize = 12;
 
-/// Checks the calls of each key by [`check_key`]; returns how many steps that took.
+/// Checks the calls of each key with [`check_key`]. Returns the number of steps taken.
 ///
 /// # Errors
-/// That of the first key that does not pass.
+/// The error of the first key that does not pass.
 pub fn check_keys(calls: &[Call], steps_max: u64) -> Result<u64, Error> {
     let mut keys: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
     for call in calls {
@@ -50,19 +47,17 @@ pub fn check_keys(calls: &[Call], steps_max: u64) -> Result<u64, Error> {
     Ok(steps)
 }
 
-/// Checks that all calls on one key, which begins absent, fit into one order; returns how many
-/// steps that took.
+/// Checks that the calls on one key, which starts absent, are linearizable. Returns the number of steps taken.
 ///
 /// # Errors
-/// [`Rule::Linearizable`] if there is no such order, and [`Error::Undecided`] if `steps_max` steps
-/// found neither one nor that there is none.
+/// [`Rule::Linearizable`] if there is no valid order, and [`Error::Undecided`] if `steps_max` steps were not enough to
+/// decide.
 pub fn check_key(calls: &[&Call], steps_max: u64) -> Result<u64, Error> {
     let mut search = Search::new(calls, steps_max);
     search.run()
 }
 
-/// Calls are named by their place in the order in which they began: answered ones in one list,
-/// those without an answer in another.
+/// The state of a search. Calls are indexed by start time, in separate lists for answered and unanswered calls.
 struct Search<'a> {
     answered: Vec<Candidate<'a>>,
     unanswered: Vec<&'a Call>,
@@ -72,7 +67,7 @@ struct Search<'a> {
     /// How many answered calls are taken.
     taken: usize,
     dead: HashSet<DeadEnd>,
-    /// About what these take.
+    /// The approximate memory used by the dead ends.
     dead_bytes: usize,
     steps: u64,
     steps_max: u64,
@@ -98,20 +93,20 @@ enum Step {
     Unanswered(usize),
 }
 
-/// One call deep in the search.
+/// One level of the depth-first search.
 struct Frame {
     key: Key,
-    /// The key before, if the call taken last had no answer: see the module's notes.
+    /// The previous state, if the last call taken was unanswered. See the module documentation.
     before: Option<Key>,
-    /// What was taken to come here.
+    /// The step that led here.
     step: Option<Step>,
-    /// What is still to be tried from here, last first.
+    /// The steps still to try from here. The last is tried first.
     options: Vec<Step>,
-    /// Whether calls without an answer are among what was tried.
+    /// Whether unanswered calls have been added to the options.
     is_widened: bool,
 }
 
-/// Which calls were taken, and what the key was then: nothing good comes from there.
+/// A search state that leads to no valid order: the calls taken, and the key's state.
 #[derive(PartialEq, Eq, Hash)]
 struct DeadEnd {
     first: usize,
@@ -121,14 +116,14 @@ struct DeadEnd {
 }
 
 impl DeadEnd {
-    /// About what it takes in memory; values are shared.
+    /// Its approximate size in memory. Values are shared.
     fn bytes(&self) -> usize {
         let places = self.answered.len() + self.unanswered.len();
         size_of::<DeadEnd>() + places * size_of::<usize>()
     }
 }
 
-/// Where the search has come furthest, for people.
+/// The furthest point that the search reached, for error messages.
 #[derive(Default)]
 struct Furthest {
     taken: usize,
@@ -217,8 +212,8 @@ impl<'a> Search<'a> {
         Frame { key, before, step, options, is_widened: false }
     }
 
-    /// The key after a step, and the one before if the step needs to be shown to be needed; none if
-    /// the step is not possible, or leads nowhere new.
+    /// Returns the state after a step, and also the previous state if the step must still prove to be needed. Returns
+    /// `None` if the step is impossible or redundant.
     fn take(&self, frame: &Frame, step: Step) -> Option<(Key, Option<Key>)> {
         let after = |key: &Key| match step {
             Step::Answered(index) => {
@@ -237,8 +232,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The answered calls that may come next: those that began before the first return among the
-    /// rest. The most promising one is the last.
+    /// The answered calls that may come next: those that began before the earliest return among the remaining calls.
+    /// The most promising one is last.
     fn answered_options(&self) -> Vec<usize> {
         let mut options = Vec::new();
         let mut first_return = u64::MAX;
@@ -262,8 +257,8 @@ impl<'a> Search<'a> {
         options
     }
 
-    /// The calls without an answer that may come next. Behind another one, which made of `before`
-    /// what the key is now, only those that may need it.
+    /// The unanswered calls that may come next. If the last step was also unanswered, `before` is the state before it,
+    /// and only calls that may depend on that step qualify.
     fn unanswered_options(&self, before: Option<&Key>) -> Vec<Step> {
         let left = self.answered[self.first..].iter().zip(&self.is_taken.answered[self.first..]);
         let returns = left.filter(|(_, is_taken)| !**is_taken).map(|(left, _)| left.returned_us);
@@ -294,7 +289,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Nothing good comes from here: goes back by one step.
+    /// Records a dead end and backtracks one step.
     fn give_up(&mut self, frame: Frame) {
         if self.taken >= self.furthest.taken {
             let next = self.answered_options();
@@ -318,15 +313,14 @@ impl<'a> Search<'a> {
         let taken = |flags: &[bool], from: usize| {
             (from..flags.len()).filter(|index| flags[*index]).collect::<Vec<usize>>()
         };
-        // No call can be taken that began after the first return among the rest, so the taken ones
-        // are near.
+        // A call that began after the earliest remaining return cannot have been taken, so only a short range matters.
         let reach = self.reach();
         let answered = taken(&self.is_taken.answered[..reach], self.first);
         let unanswered = taken(&self.is_taken.unanswered, 0);
         DeadEnd { first: self.first, answered, unanswered, key }
     }
 
-    /// Behind the last answered call that may have been taken.
+    /// The index after the last answered call that may have been taken.
     fn reach(&self) -> usize {
         let Some(first) = self.answered.get(self.first) else { return self.answered.len() };
         let is_near = |candidate: &Candidate<'_>| candidate.call.invoked_us <= first.returned_us;

@@ -1,7 +1,7 @@
-//! Revisions against real time, over all keys at once (G6).
+//! Checks revisions against real time, across all keys (G6).
 //!
-//! The revision of an answer is the one at which it is true. So it is not below any that was seen
-//! before the call began; and the revision of a change is above them all.
+//! An answer describes the state at its revision. That revision must be at least every revision seen before the call
+//! began, and a change's revision must be higher.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,12 +24,12 @@ pub fn check_revisions(calls: &[Call]) -> Result<(), Error> {
     check_writes(&answers)
 }
 
-/// Who may have written what: a set that finds its value there already is answered as if it had
-/// written that, with the revision that did.
+/// Tracks which calls may have written which values. A set that finds its value already present is answered like a
+/// write, but with the original writer's revision.
 struct Writers<'a> {
-    /// How many calls were told that a key's value stands since a revision.
+    /// How many calls were told that a key's value was written at a given revision.
     told: BTreeMap<(&'a str, u64), usize>,
-    /// Keys and values of calls without an answer.
+    /// Keys and values of unanswered calls.
     open: BTreeSet<(&'a str, &'a [u8])>,
 }
 
@@ -99,7 +99,7 @@ fn check_writes(answers: &[(&Call, u64, &Answer)]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The value that an answer says stands, and the revision that wrote it.
+/// The current value according to an answer, and the revision that wrote it.
 pub(crate) fn held(call: &Call) -> Option<(&[u8], u64)> {
     match call.answer()? {
         Answer::Found { held: Held { value, mod_revision }, .. }
@@ -113,7 +113,7 @@ pub(crate) fn held(call: &Call) -> Option<(&[u8], u64)> {
 
 #[cfg(test)]
 mod tests {
-    //! Each rule has a lie that is caught.
+    //! Tests that a violation of each rule is caught.
 
     use super::*;
     use crate::call::{Op, Value};
@@ -165,13 +165,13 @@ mod tests {
             rule(&[set("a", (0, 10), 5, 5), set("b", (11, 20), 4, 4)]),
             Some(Rule::RealTime)
         );
-        // A change has a revision of its own, also when the one before was only read.
+        // A change needs a new revision, even if the previous one was seen only by a read.
         let read = found("c", (0, 10), 3, 5);
         assert_eq!(rule(&[read, set("b", (11, 20), 5, 5)]), Some(Rule::RealTime));
     }
 
-    /// Found by a run of seven minutes: the set came last, found its value there, and was taken for
-    /// the change that another call had made.
+    /// Regression, found by a seven-minute run: the last set found its value already present, and was mistaken for
+    /// another call's change.
     // G6 S3
     #[test]
     fn set_that_changed_nothing_has_the_revision_of_the_change() {

@@ -1,12 +1,12 @@
-//! Watches: every change once, in order, complete, and true (W1).
+//! Checks watches: every change arrives once and in order, with none missing or invented (W1).
 //!
 //! # The model
-//! A *stream* is what one watcher was handed out, over however many connections, and between which
-//! revisions it claims to be complete. All streams together give the *changes*: what was written
-//! under each key at each revision. Each answer of a call says something about them.
+//! A *stream* is what one watcher received, across any number of connections, with the range of revisions that it
+//! claims to cover. Together the streams give the *changes*: what was written to each key at each revision. The answers
+//! to all calls are checked against these changes.
 //!
 //! # What it leaves out
-//! A delete's answer has no revision, so deletes are counted for each key, not told apart.
+//! A delete's answer has no revision, so deletes are only counted per key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,33 +22,32 @@ pub struct Event {
     pub revision: u64,
     /// The key.
     pub key: Arc<str>,
-    /// What was written; none if the key was deleted.
+    /// The value written, or `None` if the key was deleted.
     pub value: Option<Value>,
 }
 
 /// What one watcher saw.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stream {
-    /// Whose.
+    /// The watcher.
     pub watcher: usize,
-    /// It claims to be complete from behind this revision on.
+    /// The stream claims to be complete after this revision.
     pub after: u64,
-    /// Up to this one.
+    /// The stream claims to be complete up to and including this revision.
     pub through: u64,
-    /// The changes, in the order in which they came.
+    /// The changes, in order of arrival.
     pub events: Vec<Event>,
 }
 
 /// Changes of one key by revision.
 type Changes<'a> = BTreeMap<&'a str, BTreeMap<u64, Option<&'a Value>>>;
 
-/// Checks that the streams are in order, complete and true: against each other, and against the
-/// answers of all calls that were made. Together the streams must reach from before the first call
-/// to behind the last one.
+/// Checks that the streams are ordered, complete and correct, against each other and against the answers to all calls.
+/// Together the streams must extend from before the first call to after the last.
 ///
 /// # Errors
-/// [`Rule::InOrder`], [`Rule::Complete`], [`Rule::True`] or [`Rule::ReadsAgree`];
-/// [`Error::Undecided`] if there are revisions in between that no stream claims to have seen.
+/// [`Rule::InOrder`], [`Rule::Complete`], [`Rule::True`] or [`Rule::ReadsAgree`]; [`Error::Undecided`] if no stream
+/// covers some revisions in between.
 pub fn check_streams(calls: &[Call], streams: &[Stream]) -> Result<(), Error> {
     for stream in streams {
         check_order(stream)?;
@@ -97,7 +96,7 @@ fn check_coverage(streams: &[Stream]) -> Result<(), Error> {
     Ok(())
 }
 
-/// All changes that anybody saw; watchers must not contradict each other.
+/// Merges the changes that all watchers saw. Watchers must not contradict each other.
 fn merge(streams: &[Stream]) -> Result<Changes<'_>, Error> {
     let mut changes = Changes::new();
     for stream in streams {
@@ -131,7 +130,7 @@ fn check_complete(stream: &Stream, changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// What an answer says was written at a revision was seen to be written then.
+/// Checks that every write that an answer reports was seen by a watcher at that revision.
 fn check_answers(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     for call in calls {
         let Some((value, mod_revision)) = held(call) else { continue };
@@ -146,8 +145,7 @@ fn check_answers(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Every value that was seen was written by somebody: at that revision, or by a call that never
-/// learned of it.
+/// Checks that every watched value was written by some call: either at that revision, or by an unanswered call.
 fn check_origins(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     let mut acknowledged: BTreeMap<(&str, u64), &[u8]> = BTreeMap::new();
     let mut open: BTreeMap<(&str, &[u8]), usize> = BTreeMap::new();
@@ -208,7 +206,7 @@ fn check_deletes(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// What stood at a revision is what the changes up to it amount to.
+/// Checks that the value read at a revision matches the changes up to that revision.
 fn check_reads(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     for call in calls {
         let Some((answer, revision)) =
@@ -236,7 +234,7 @@ fn check_reads(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    //! Each rule has a lie that is caught.
+    //! Tests that a violation of each rule is caught.
 
     use super::*;
 
@@ -274,7 +272,7 @@ mod tests {
         call(Op::Get, returned(Answer::Found { held, revision }))
     }
 
-    /// Two sets, a delete, and a set that nobody answered.
+    /// Two sets, a delete, and an unanswered set.
     fn calls() -> Vec<Call> {
         vec![
             set("a", 5),
@@ -298,7 +296,7 @@ mod tests {
     fn streams_that_tell_all_pass() {
         let late = Stream { after: 7, ..stream(2, &events()[2..]) };
         assert_eq!(check_streams(&calls(), &[stream(1, &events()), late]), Ok(()));
-        // The call without an answer need not have done anything.
+        // The unanswered call may have had no effect.
         assert_eq!(check_streams(&calls(), &[stream(1, &events()[..3])]), Ok(()));
     }
 
@@ -318,7 +316,7 @@ mod tests {
     fn missing_change_is_caught() {
         let missing = [event(5, "a"), deleted(8)];
         assert_eq!(rule(&calls(), &[stream(1, &missing)]), Some(Rule::Complete));
-        // Nobody was told of it, but another watcher saw it.
+        // No answer reported the change, but another watcher saw it.
         let both = [stream(1, &events()), stream(2, &events()[..3])];
         assert_eq!(rule(&calls(), &both), Some(Rule::Complete));
         let undeleted = [event(5, "a"), event(7, "b")];
@@ -332,7 +330,7 @@ mod tests {
         events.push(event(10, "d"));
         assert_eq!(rule(&calls(), &[stream(1, &events)]), Some(Rule::True));
         events.pop();
-        // The call without an answer took effect once at most.
+        // The unanswered call can take effect at most once.
         events.push(event(10, "c"));
         assert_eq!(rule(&calls(), &[stream(1, &events)]), Some(Rule::True));
         events.pop();
@@ -346,7 +344,7 @@ mod tests {
         assert_eq!(rule(&refused, &[stream(1, &[event(5, "a")])]), Some(Rule::True));
     }
 
-    // W2: a watcher that was told "compacted" goes on behind a gap.
+    // W2: a watcher that was told "compacted" continues after a gap.
     #[test]
     fn revisions_that_nobody_watched_leave_it_undecided() {
         let begin = Stream { through: 6, ..stream(1, &events()[..1]) };

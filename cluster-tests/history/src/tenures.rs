@@ -1,47 +1,45 @@
-//! Leases and fences: who believed to own which change source, and when (C4, C5, M5, S8).
+//! Checks leases and fences: which client believed that it owned which change source, and when (C4, C5, M5, S8).
 //!
 //! # The model
-//! A *tenure* is one grant as its owner knew it: from the answer that granted it to the last moment
-//! at which the owner took it for its own. That is before it sent the release, or when its lease
-//! was over by its own count, which has a margin towards the safe side (M5). The cluster keeps its
-//! promise if what owners believe is never wrong: then tenures of one change source do not overlap,
-//! and nobody is shown another owner during one.
+//! A *tenure* is one grant as its owner saw it. It starts with the granting answer. It ends just before the owner sent
+//! the release, or when the lease expired by the owner's clock, which includes a safety margin (M5). The cluster is
+//! correct if owners are never mistaken: tenures of one change source do not overlap, and no client sees another owner
+//! during a tenure.
 
 use std::collections::BTreeMap;
 
 use crate::error::{Error, Rule};
 
-/// A grant of a change source, as its owner knew it. All moments are microseconds on the clock of
-/// the history.
+/// A grant of a change source, as its owner saw it. All times are in microseconds on the history's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tenure {
-    /// Who.
+    /// The owner.
     pub owner: usize,
     /// The change source.
     pub source: i64,
     /// The token of the grant.
     pub token: u64,
-    /// Before the claim was sent for the first time.
+    /// The time just before the claim was first sent.
     pub asked_us: u64,
-    /// When its grant was known.
+    /// When the owner learned of the grant.
     pub from_us: u64,
-    /// When the owner stopped taking it for its own.
+    /// When the owner stopped relying on the grant.
     pub until_us: u64,
 }
 
-/// What somebody was told of a change source: by a read, by a claim that came too late, by a watch.
+/// A client's observation of a change source's owner, from a read, a failed claim or a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sighting {
     /// The change source.
     pub source: i64,
-    /// The token of its grant; none if nobody owned it.
+    /// The token of its grant, or `None` if it was unowned.
     pub token: Option<u64>,
-    /// The revision that made it so, where that was told.
+    /// The revision of that change of ownership, if reported.
     pub revision: Option<u64>,
-    /// It was so at a moment not before this one, in microseconds on the clock of the history; 0
-    /// where that may be long ago.
+    /// The earliest time that the observation can describe, in microseconds on the history's clock. 0 if it may be
+    /// arbitrarily old.
     pub since_us: u64,
-    /// When it was told.
+    /// When the client received the observation.
     pub by_us: u64,
 }
 
@@ -68,8 +66,7 @@ pub fn check_tenures(tenures: &[Tenure]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that nobody was told that a change source has moved on, or was somebody else's, while its
-/// owner believed in it.
+/// Checks that no client saw a change source as free or reassigned while its owner still relied on it.
 ///
 /// # Errors
 /// [`Rule::Held`].
@@ -119,7 +116,7 @@ fn by_source(tenures: &[Tenure]) -> BTreeMap<i64, Vec<&Tenure>> {
     by_source
 }
 
-/// A grant that was known before another was asked for has the lower token, and no two have one.
+/// Checks that tokens are unique, and that a grant known before another was requested has the lower token.
 fn check_rise(tenures: &[&Tenure]) -> Result<(), Error> {
     let mut by_token = tenures.to_vec();
     by_token.sort_by_key(|tenure| std::cmp::Reverse(tenure.token));
@@ -155,7 +152,7 @@ fn check_apart(mut tenures: Vec<&Tenure>) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    //! Each rule has a history that keeps it and a lie that is caught.
+    //! Tests each rule with a valid history and with a violation.
 
     use super::*;
 
@@ -181,7 +178,7 @@ mod tests {
     fn two_owners_at_a_time_are_caught() {
         let tenures = [tenure(1, 10, 100, 200), tenure(2, 20, 199, 300)];
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::Exclusive));
-        // Behind one that came and went within the first.
+        // The third tenure lies within the second.
         let tenures = [tenure(1, 10, 100, 900), tenure(2, 20, 950, 960), tenure(3, 30, 955, 957)];
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::Exclusive));
     }
@@ -193,7 +190,7 @@ mod tests {
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::FenceRises));
         let tenures = [tenure(1, 20, 100, 200), tenure(2, 20, 300, 400)];
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::FenceRises));
-        // Asked for before the other was known: either may have been first.
+        // Requested before the other grant was known, so either may have been first.
         let early = Tenure { asked_us: 90, ..tenure(2, 10, 300, 400) };
         assert_eq!(check_tenures(&[tenure(1, 20, 100, 200), early]), Ok(()));
     }
@@ -210,13 +207,13 @@ mod tests {
         assert_eq!(see(sighting(Some(10), 110, 120)), None);
         assert_eq!(see(sighting(None, 150, 200)), None);
         assert_eq!(see(sighting(Some(20), 0, 200)), None);
-        // Not before the former lease may have ended.
+        // A new owner must not be seen before the previous tenure has ended.
         assert_eq!(see(sighting(Some(20), 0, 199)), Some(Rule::Held));
         let freed = Sighting { revision: Some(12), ..sighting(None, 0, 199) };
         assert_eq!(see(freed), Some(Rule::Held));
         let free_before = Sighting { revision: Some(9), ..sighting(None, 0, 199) };
         assert_eq!(see(free_before), None);
-        // A read that began after the grant was known: stale.
+        // A read that began after the grant was known must not see the previous owner.
         assert_eq!(see(sighting(Some(9), 101, 120)), Some(Rule::Held));
         assert_eq!(see(sighting(None, 101, 120)), Some(Rule::Held));
         assert_eq!(see(sighting(Some(9), 100, 120)), None);

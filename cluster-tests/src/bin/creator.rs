@@ -1,9 +1,9 @@
-//! A caller of an exclusive create in a process of its own, to be killed and frozen midway.
+//! Runs an exclusive create in a separate process, so that tests can kill or freeze it midway.
 //!
-//! `holdfast-creator ENDPOINT,… OBJECT KEY TTL_MS polite|stubborn`. It says `creating TOKEN` when its callback
-//! begins, and there waits for a line on its standard input; a polite one also for the loss of its right, which it
-//! says as `lost` and gives up. Then it says `effect TOKEN`, and in the end `created true|false VALUE` or `failed
-//! REASON`. It ends when its standard input is closed.
+//! Usage: `holdfast-creator ENDPOINT,… OBJECT KEY TTL_MS polite|stubborn`. It prints `creating TOKEN` when its callback
+//! begins, and then waits for a line on standard input. If a polite creator loses its right meanwhile, it prints `lost`
+//! and gives up. After the line it prints `effect TOKEN`, and finally `created true|false VALUE` or `failed REASON`. It
+//! exits when standard input is closed.
 
 use std::io::BufRead as _;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     let (send, mut told) = mpsc::unbounded_channel();
-    // When the test that started us is gone, so are we.
+    // Exit when the parent test exits.
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
             let _waiting_or_not = send.send(line);

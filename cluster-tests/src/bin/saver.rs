@@ -1,8 +1,8 @@
-//! A program that saves trees of objects, in a process of its own, to be killed midway.
+//! Saves trees of objects in a separate process, so that tests can kill it midway.
 //!
-//! `holdfast-saver URI NAME COUNT` saves so many trees, one after the other, says `saved ROUND ID` of each
-//! once that is acknowledged, and then `done`. What a tree holds follows from the name and the round
-//! ([`mod@holdfast_cluster_tests::saver`]). It ends when its standard input is closed.
+//! `holdfast-saver URI NAME COUNT` saves COUNT trees in sequence. It prints `saved ROUND ID` as each is acknowledged,
+//! and then `done`. A tree's content is derived from the name and the round ([`mod@holdfast_cluster_tests::saver`]). It
+//! exits when standard input is closed.
 
 use anyhow::{Context as _, bail};
 use holdfast_client::persistence::make_store;

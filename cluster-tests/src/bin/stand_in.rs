@@ -1,5 +1,5 @@
-//! A master for tests: opens a lease, claims change sources, writes under its fence, and prints
-//! what happens to it, one JSON object a line. It goes on until its standard input is closed.
+//! A master for tests. It opens a lease, claims change sources, writes under its fence, and prints its events as JSON
+//! lines. It runs until standard input is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use holdfast_cluster_tests::{
 };
 use tokio::sync::watch;
 
-/// How often the end of the lease is looked at, to see renewals.
+/// How often the lease's expiry is polled to detect renewals.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 /// Pause between two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(20);
@@ -61,11 +61,11 @@ async fn run() -> anyhow::Result<()> {
     if let (Some(object), Some(fence)) = (args.write_object, fence) {
         write_after_loss(&args, &client, &holder, object, fence).await;
     }
-    // Says nothing more, and lives until it is told to end.
+    // Print nothing more, and run until told to exit.
     std::future::pending().await
 }
 
-/// The first call after the loss says so; then one with the old fence that goes around the holder.
+/// Writes after the lease is lost: first through the holder, which reports the loss, then directly with the old fence.
 async fn write_after_loss(
     args: &StandInOptions,
     client: &Client,
@@ -76,7 +76,7 @@ async fn write_after_loss(
     let began_us = boot_us();
     let result = text_of(holder.set_fenced(object, "work", "after the loss", fence).await);
     say(&Event::Wrote { began_us, at_us: boot_us(), result });
-    // Until somebody else owns the change source there is nobody to protect.
+    // The fence protects nothing until another master owns the change source.
     loop {
         let source = client.change_sources().get(fence.change_source).await;
         let owner = source.ok().flatten().and_then(|source| source.claimant);
@@ -89,8 +89,7 @@ async fn write_after_loss(
     say(&Event::StaleWrite { result: text_of(written) });
 }
 
-/// The holder counts its lease from the first transmission of a renewal, so its end tells when that
-/// was.
+/// Reports renewals. The holder counts from a renewal's first transmission, so the expiry reveals when that was.
 async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     let counted = ttl - ttl / 100 - Duration::from_millis(10);
     let mut last = Duration::ZERO;
@@ -104,7 +103,7 @@ async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     }
 }
 
-/// With a grace the end of the lease tells of its connection: it moves on with every answer.
+/// Reports attachment. With a grace period, the lease's expiry advances with every answer on its connection.
 async fn watch_attachment(holder: &LeaseHolder, grace: Duration) {
     let mut last = None;
     loop {

@@ -1,4 +1,4 @@
-//! What a test does to a cluster: signals, and cuts in its network.
+//! Faults that a test injects into a cluster: signals and network cuts.
 
 use std::collections::BTreeSet;
 use std::process::ExitStatus;
@@ -14,7 +14,7 @@ use super::Cluster;
 use crate::{HANG, Proxy, wait_for};
 
 impl Cluster {
-    /// SIGKILL; returns when the process is gone. Nothing if it does not run.
+    /// Sends SIGKILL and waits for the process to exit. Does nothing if it is not running.
     pub fn kill(&self, index: usize) {
         self.node(index).lock().kill();
     }
@@ -25,11 +25,11 @@ impl Cluster {
         self.start_node(index)
     }
 
-    /// SIGKILL for all nodes at once; returns when all are gone.
+    /// Sends SIGKILL to all nodes at once, and waits for them to exit.
     pub fn kill_all(&self) {
         let running = self.running();
         for index in &running {
-            // One that is gone already needs no signal.
+            // A node that has already exited needs no signal.
             let _ = self.node(*index).lock().signal(Signal::KILL);
         }
         for index in running {
@@ -45,10 +45,10 @@ impl Cluster {
         self.node(index).lock().signal(Signal::TERM)
     }
 
-    /// Waits until node `index` has ended by itself, after [`Cluster::term`].
+    /// Waits for node `index` to exit after [`Cluster::term`].
     ///
     /// # Errors
-    /// If it has not within this time.
+    /// If it has not exited within this time.
     pub async fn wait_end(&self, index: usize, within: Duration) -> anyhow::Result<ExitStatus> {
         let node = self.node(index);
         wait_for(&format!("n{} ends", index + 1), within, || async {
@@ -65,10 +65,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGSTOP: the process stands still, and its connections stay open.
+    /// Freezes a node with SIGSTOP. Its connections stay open.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If it is not running.
     pub fn pause(&self, index: usize) -> anyhow::Result<()> {
         self.node(index).lock().signal(Signal::STOP)
     }
@@ -81,7 +81,7 @@ impl Cluster {
         self.node(index).lock().signal(Signal::CONT)
     }
 
-    /// What the nodes reach each other through; it knows node `index` as `index + 1`.
+    /// The network between the nodes. It knows node `index` as `index + 1`.
     ///
     /// # Panics
     /// Without [`Options::network`](super::Options::network).
@@ -90,7 +90,7 @@ impl Cluster {
         self.network.as_ref().expect("the cluster was started with a network")
     }
 
-    /// Cuts these nodes off from all the others, in both directions, beside what is cut already.
+    /// Cuts these nodes off from all others in both directions, in addition to existing cuts.
     ///
     /// # Panics
     /// As [`Cluster::network`].
@@ -99,7 +99,7 @@ impl Cluster {
         self.network().change(|rules| rules.partition(&[ids(group), ids(rest)]));
     }
 
-    /// Loses all that these nodes send to the others; what the others send arrives.
+    /// Blocks traffic from these nodes to the others. Traffic in the other direction still passes.
     ///
     /// # Panics
     /// As [`Cluster::network`].
@@ -125,7 +125,7 @@ impl Cluster {
         self.client_with(|config| config.endpoints = proxies.iter().map(Proxy::address).collect())
     }
 
-    /// Lets everything pass again, at once.
+    /// Removes all cuts and delays.
     ///
     /// # Panics
     /// As [`Cluster::network`].

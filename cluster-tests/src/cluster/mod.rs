@@ -22,14 +22,14 @@ use crate::ports::{self, Port};
 use crate::scale::HANG;
 use crate::wait::wait_for;
 
-/// How long one look for the leader waits for a node, which may be paused.
+/// How long a leader lookup waits for one node, which may be paused.
 const LOOK_MAX: Duration = Duration::from_secs(1);
-/// How often a start is tried whose ports turned out to be taken.
+/// How many times to try a start whose ports turn out to be taken.
 const STARTS_MAX: usize = 3;
 /// How much of each log a failed test prints.
 const TAIL_LINES: usize = 60;
 
-/// What is special about a cluster. Start from `Options::default()`.
+/// Options for a test cluster. Start from `Options::default()`.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     /// Another release for all nodes, in place of the program under test.
@@ -40,11 +40,10 @@ pub struct Options {
     pub env: Vec<(String, String)>,
     /// The hard limit of file descriptors of every node (`ulimit -n`); by default that of the test.
     pub descriptors_max: Option<u64>,
-    /// Where the nodes keep their data, one for each; by default in a directory that goes away.
+    /// The nodes' data directories, one each. By default they are temporary.
     pub data_dirs: Option<Vec<PathBuf>>,
-    /// Nodes tell clients closed ports instead of their own, so that a client knows no other
-    /// endpoints than it was given: for clients behind a [`Proxy`](crate::Proxy), and for clients
-    /// that stay with one node.
+    /// Nodes advertise closed ports instead of their own, so that a client knows only the endpoints it was given. Use
+    /// it for clients behind a [`Proxy`](crate::Proxy), and for clients that must stay with one node.
     pub hide_endpoints: bool,
     /// The nodes reach each other through a [`Network`] that cuts and slows on command: see
     /// [`Cluster::network`], [`Cluster::partition`] and [`Cluster::heal`].
@@ -54,7 +53,7 @@ pub struct Options {
     /// The nodes have [`slow_elections`], for tests that kill, pause or isolate a leader, or
     /// restart a majority. Such a test must expect an election at any time. Otherwise see [`without_elections`].
     pub elections: bool,
-    /// The nodes have the timers of production at every scale: for benchmarks.
+    /// The nodes use production timers at every scale. For benchmarks.
     pub default_timers: bool,
 }
 
@@ -74,8 +73,8 @@ impl Options {
     }
 }
 
-/// Nodes that belong together. Index 0 is the node with id 1, and so on. All methods take `&self`,
-/// so that it can be shared in an `Arc` with tasks that do things to it.
+/// The nodes of one cluster. Index 0 is the node with id 1, and so on. All methods take `&self`, so that tasks can
+/// share it in an `Arc`.
 #[derive(Debug)]
 pub struct Cluster {
     options: Options,
@@ -92,7 +91,7 @@ struct Node {
     id: u64,
     client: Port,
     peer: Port,
-    /// What clients are told if the real port is hidden; nobody listens there.
+    /// The port advertised to clients if the real one is hidden. Nothing listens on it.
     closed: Port,
     data_dir: PathBuf,
     // A std lock: held while a process is started or ended, never across an await.
@@ -119,7 +118,7 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::start`] with three nodes and nothing special.
+    /// As [`Cluster::start`], with three nodes and default options.
     ///
     /// # Errors
     /// As [`Cluster::start`].
@@ -157,8 +156,8 @@ impl Cluster {
         self.settled().await
     }
 
-    /// Adds one more node, starts it, and returns its index without waiting for
-    /// anything; see [`Cluster::settled`]. With given data directories there must be one for it.
+    /// Adds and starts one more node, and returns its index without waiting. See [`Cluster::settled`]. If data
+    /// directories were given, there must be one for this node.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -175,11 +174,11 @@ impl Cluster {
         Ok(index)
     }
 
-    /// Waits until all nodes that run agree on a leader, all nodes of this cluster vote, and a
-    /// write has reached all that run.
+    /// Waits until the running nodes agree on a leader, all nodes are voters, and a write has reached every running
+    /// node.
     ///
     /// # Errors
-    /// If a node ended by itself, or after [`HANG`].
+    /// If a node exited unexpectedly, or after [`HANG`].
     pub async fn settled(&self) -> anyhow::Result<()> {
         let size = self.size();
         self.wait("all nodes vote and agree on a leader", || async {
@@ -192,7 +191,7 @@ impl Cluster {
         self.written_everywhere().await
     }
 
-    /// Kills all nodes but one, the leader last, so that the one is never elected. Returns the others.
+    /// Kills all nodes but one, and returns them. The leader is killed last, so that the survivor is never elected.
     ///
     /// # Errors
     /// As [`Cluster::leader`].
@@ -204,7 +203,7 @@ impl Cluster {
         Ok(others)
     }
 
-    /// Writes something, and waits until every node that runs has applied that write.
+    /// Makes a write, and waits until every running node has applied it.
     ///
     /// # Errors
     /// As [`Cluster::settled`].
@@ -224,8 +223,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a node has installed a snapshot, and returns how many. A snapshot is counted only some time
-    /// after its state can be read.
+    /// Waits until a node has installed a snapshot, and returns its snapshot count. The count rises only some time
+    /// after the snapshot's state is readable.
     ///
     /// # Errors
     /// As [`Cluster::settled`].
@@ -274,13 +273,13 @@ impl Cluster {
         self.node(index).data_dir.clone()
     }
 
-    /// The process id of node `index`; none while it does not run.
+    /// The process id of node `index`, or `None` if it is not running.
     #[must_use]
     pub fn pid(&self, index: usize) -> Option<u32> {
         self.node(index).lock().pid()
     }
 
-    /// All that node `index` has said since its first start.
+    /// The full log of node `index` since its first start.
     ///
     /// # Errors
     /// If its log cannot be read.
@@ -295,21 +294,20 @@ impl Cluster {
         self.wait(text, async || self.log(index).ok()?.contains(text).then_some(())).await
     }
 
-    /// A directory that goes away with this cluster, for what else a test needs.
+    /// A temporary directory for the test's other files, deleted with this cluster.
     #[must_use]
     pub fn dir(&self) -> PathBuf {
         self.dir.as_ref().expect("it is taken only when dropped").path().to_owned()
     }
 
-    /// The arguments with which node `index` is started, without those that say how it comes to its
-    /// cluster.
+    /// The arguments with which node `index` is started, except those for forming or joining the cluster.
     #[must_use]
     pub fn serve_args(&self, index: usize) -> Vec<String> {
         let node = self.node(index);
         serve_args(&node, &self.options)
     }
 
-    /// A new client of all nodes, with default settings and a session of its own.
+    /// A new client of all nodes, with default settings and its own session.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client_with(|_| {})
@@ -323,9 +321,8 @@ impl Cluster {
         Client::connect_with(config, self.credential())
     }
 
-    /// A new client that begins with node `index` and knows the others too. With
-    /// [`Options::hide_endpoints`] it stays there while that node answers; else it soon finds the
-    /// leader.
+    /// A new client of all nodes that tries node `index` first. With [`Options::hide_endpoints`] it stays there while
+    /// that node answers. Otherwise it soon finds the leader.
     #[must_use]
     pub fn client_on(&self, index: usize) -> Client {
         let mut endpoints = self.endpoints();
@@ -342,7 +339,7 @@ impl Cluster {
         self.client_with(|config| config.endpoints = vec![endpoint])
     }
 
-    /// What node `index` says about itself.
+    /// The status of node `index`.
     ///
     /// # Errors
     /// If it does not answer.
@@ -352,8 +349,7 @@ impl Cluster {
         asked.status(&endpoint).await.with_context(|| format!("status of n{}", index + 1))
     }
 
-    /// The leader, if a node says that it leads and a majority (itself included) of all nodes names
-    /// it in that term.
+    /// The leader, if a node claims to lead and a majority of all nodes, including itself, agrees in that term.
     pub async fn leader_now(&self) -> Option<usize> {
         let size = self.size();
         let ask = async |index| tokio::time::timeout(LOOK_MAX, self.status(index)).await.ok()?.ok();
@@ -384,19 +380,19 @@ impl Cluster {
         wait_for("another node leads", within, other).await
     }
 
-    /// A node that runs and does not lead.
+    /// A running node that is not the leader.
     ///
     /// # Errors
-    /// As [`Cluster::leader`]; also if only the leader runs.
+    /// As [`Cluster::leader`], or if only the leader is running.
     pub async fn follower(&self) -> anyhow::Result<usize> {
         let leader = self.leader().await?;
         self.running().into_iter().find(|index| *index != leader).context("only the leader runs")
     }
 
-    /// Starts node `index` again, and waits for nothing.
+    /// Restarts node `index`, without waiting for it.
     ///
     /// # Errors
-    /// If it runs, or cannot be started.
+    /// If it is already running, or cannot be started.
     pub fn start_node(&self, index: usize) -> anyhow::Result<()> {
         self.node(index).lock().start()
     }
@@ -409,8 +405,8 @@ impl Cluster {
         self.node(index).lock().start_with(args)
     }
 
-    /// As [`Cluster::start_node`], with [`slow_elections`] for this start. A test whose
-    /// earlier steps need one leader restarts its nodes with it.
+    /// As [`Cluster::start_node`], with [`slow_elections`] for this start. Use it to enable elections in a test whose
+    /// earlier steps need a fixed leader.
     ///
     /// # Errors
     /// As [`Cluster::start_node`].
@@ -418,16 +414,15 @@ impl Cluster {
         self.start_node_with(index, &as_flags(slow_elections()))
     }
 
-    /// Has node `index` run another program from its next start on.
+    /// Sets the program that node `index` runs from its next start.
     pub fn set_program(&self, index: usize, program: PathBuf) {
         self.node(index).lock().set_program(program);
     }
 
-    /// Waits for a condition as [`wait_for`] does, at most [`HANG`], and ends early if a node has ended
-    /// by itself.
+    /// Waits for a condition like [`wait_for`].
     ///
     /// # Errors
-    /// In either case.
+    /// After [`HANG`], or as soon as a node exits unexpectedly.
     pub async fn wait<T, F: Future<Output = Option<T>>>(
         &self,
         what: &str,
@@ -446,10 +441,10 @@ impl Cluster {
         .await?
     }
 
-    /// Whether all nodes that should run do.
+    /// Checks that no node has exited unexpectedly.
     ///
     /// # Errors
-    /// If one has ended by itself: with what it said last.
+    /// If one has, with the end of its log.
     pub fn check(&self) -> anyhow::Result<()> {
         for node in self.read().iter() {
             node.lock().check()?;
@@ -457,10 +452,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until all nodes that run have applied the same entries and hold the same state.
+    /// Waits until all running nodes have applied the same entries and hold the same state.
     ///
     /// # Errors
-    /// If they do not within [`HANG`]; also if they disagree.
+    /// If that does not happen within [`HANG`], or if their states differ.
     pub async fn same_state(&self) -> anyhow::Result<()> {
         self.wait("all nodes have applied the same", || async {
             let asked = self.running().into_iter().map(|index| self.status(index));
@@ -479,11 +474,11 @@ impl Cluster {
         .context("nodes hold different states at the same index")
     }
 
-    /// The good end of a test: all nodes that should run do, hold the same state, and none has
-    /// panicked. Without it the logs are printed.
+    /// Ends a successful test. Checks that no node has exited unexpectedly or panicked, and that all hold the same
+    /// state. If a test does not call this, the logs are printed.
     ///
     /// # Errors
-    /// If one of that is not so.
+    /// If one of the checks fails.
     pub async fn finish(&self) -> anyhow::Result<()> {
         self.check()?;
         if self.running().len() > self.size() / 2 {
@@ -593,12 +588,12 @@ impl Drop for Cluster {
 
 impl Node {
     fn lock(&self) -> MutexGuard<'_, NodeProcess> {
-        // A panic while it was held leaves the handle of the child as it was.
+        // A panic under this lock leaves the child's handle intact.
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The distance between the nodes of every cluster, from `HOLDFAST_ROUND_TRIP_MS`.
+/// The round trip between the nodes of every cluster, from `HOLDFAST_ROUND_TRIP_MS`.
 fn round_trip() -> Option<Duration> {
     let wanted = std::env::var("HOLDFAST_ROUND_TRIP_MS").ok()?;
     Some(Duration::from_millis(wanted.parse().expect("HOLDFAST_ROUND_TRIP_MS is a number")))

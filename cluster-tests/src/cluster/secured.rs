@@ -1,4 +1,4 @@
-//! What a secured cluster needs besides: a credential, and join lines.
+//! Helpers for secured clusters: credentials and join lines.
 
 use std::path::Path;
 use std::sync::{MutexGuard, PoisonError};
@@ -22,7 +22,7 @@ impl Cluster {
         self.access().0.clone()
     }
 
-    /// Gives new clients, and commands, this credential file.
+    /// Uses this credential file for new clients and for commands.
     pub fn use_credential(&self, path: &Path) -> anyhow::Result<()> {
         *self.access() = access(Some(Credential::read(path)?));
         Ok(())

@@ -1,4 +1,4 @@
-//! One address in front of several, as a load balancer has it that keeps some in reserve.
+//! One address in front of several, like a load balancer with standby targets.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Carries each TCP connection to the first of its targets that takes it. Dropping it closes them all.
+/// Forwards each TCP connection to the first target that accepts it. Dropping it closes all connections.
 #[derive(Debug)]
 pub struct Forwarder {
     endpoint: SocketAddr,
@@ -33,7 +33,7 @@ impl Forwarder {
         self.endpoint.to_string()
     }
 
-    /// Other targets from now on. All connections are closed.
+    /// Replaces the targets, and closes all connections.
     pub fn aim(&self, targets: Vec<SocketAddr>) {
         self.targets.send_replace(targets);
     }
@@ -48,7 +48,7 @@ impl Drop for Forwarder {
 async fn forward(listener: TcpListener, mut aims: watch::Receiver<Vec<SocketAddr>>) {
     loop {
         let targets = aims.borrow_and_update().clone();
-        // Dropped, and with it all connections, when the targets change.
+        // Dropped when the targets change, which closes all connections.
         let mut connections = JoinSet::new();
         let carry_all = async {
             while let Ok((from, _)) = listener.accept().await {
@@ -66,7 +66,7 @@ async fn forward(listener: TcpListener, mut aims: watch::Receiver<Vec<SocketAddr
 async fn carry(mut from: TcpStream, targets: Vec<SocketAddr>) {
     for target in targets {
         if let Ok(mut to) = TcpStream::connect(target).await {
-            // Either end may go at any time; the other one sees its connection close.
+            // Either end may close at any time, and the other then sees its connection close.
             let _closed = copy_bidirectional(&mut from, &mut to).await;
             return;
         }

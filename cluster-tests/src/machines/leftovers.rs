@@ -1,9 +1,8 @@
-//! What belongs to a test process and must not outlive it: a directory, which notes the processes
-//! that were started, and namespaces with names like its own.
+//! Cleans up resources that must not outlive their test process: a directory that records the started processes, and
+//! the namespaces named after it.
 //!
-//! A test that ends cleans up by itself. One that was killed cannot: the next one finds its pid gone
-//! and ends and removes what it had noted. A process is only ended if it is the very one that was
-//! noted, by pid and start time.
+//! A test that ends normally cleans up after itself. If it was killed, the next test sees that its pid is gone, kills
+//! the recorded processes and removes the rest. A process is killed only if both its pid and its start time match.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -17,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::namespace;
 
-/// Begins the names of directories and namespaces; the pid follows.
+/// The prefix of directory and namespace names. The pid follows it.
 const PREFIX: &str = "holdfast-site-";
 /// The file with a line for each process that was started: its pid and its start time.
 const PROCESSES: &str = "processes";
@@ -51,7 +50,7 @@ impl Dir {
         format!("{}-{of}", self.name)
     }
 
-    /// Copies everything to where it stays, and says where.
+    /// Copies the directory to a permanent location, and returns that path.
     pub(super) fn keep(&self) -> anyhow::Result<PathBuf> {
         let kept = std::env::temp_dir().join(format!("kept-{}", self.name));
         let copied = std::process::Command::new("cp").arg("-a").arg(&self.path).arg(&kept).status();
@@ -69,37 +68,37 @@ impl Drop for Dir {
     }
 }
 
-/// Notes a process that was started, in the directory of its site.
+/// Records a started process in its site's directory.
 pub(super) fn note(site: &Path, pid: u32) -> anyhow::Result<()> {
-    // Without a start time it has ended already.
+    // A process without a start time has already exited.
     let Some(started) = started(pid) else { return Ok(()) };
     let path = site.join(PROCESSES);
     let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    // One write: machines start at the same time.
+    // Use a single write, because machines start concurrently.
     file.write_all(format!("{pid} {started}\n").as_bytes())?;
     Ok(())
 }
 
-/// Ends and removes what test processes that are gone have left.
+/// Kills and removes the leftovers of dead test processes.
 pub(super) fn sweep() {
     let Ok(entries) = std::fs::read_dir(std::env::temp_dir()) else { return };
     for entry in entries.flatten() {
         if entry.file_name().to_str().is_some_and(is_left) {
             end_noted(&entry.path());
-            // What stays is found again by the next one.
+            // The next sweep retries anything that remains.
             let _stays = std::fs::remove_dir_all(entry.path());
         }
     }
     namespace::names().iter().filter(|name| is_left(name)).for_each(|name| namespace::delete(name));
 }
 
-/// Whether a name is one of ours, and its owner is gone.
+/// Whether a name belongs to a test process that has exited.
 fn is_left(name: &str) -> bool {
     let owner = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
     owner.is_some_and(|pid| !Path::new("/proc").join(pid).exists())
 }
 
-/// Ends the noted processes that still run, and waits until they have.
+/// Kills the recorded processes that still run, and waits for them to exit.
 fn end_noted(site: &Path) {
     let noted = std::fs::read_to_string(site.join(PROCESSES)).unwrap_or_default();
     let noted = noted.lines().filter_map(|line| line.split_once(' '));
@@ -109,7 +108,7 @@ fn end_noted(site: &Path) {
         let runs = || started(pid).as_deref() == Some(start);
         let number = i32::try_from(pid).ok().and_then(Pid::from_raw);
         if let Some(number) = number.filter(|_| runs()) {
-            // An error says that it is gone already.
+            // An error means that it has already exited.
             let _gone = kill_process(number, Signal::KILL);
         }
         while runs() && Instant::now() < deadline {
@@ -118,10 +117,10 @@ fn end_noted(site: &Path) {
     }
 }
 
-/// When a process that runs was started, in ticks since boot: field 22 of proc_pid_stat(5).
+/// The start time of a running process, in ticks since boot: field 22 of proc_pid_stat(5).
 fn started(pid: u32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may have blanks; the field behind it is the third.
+    // The name in parentheses may contain spaces. Field 3 follows it.
     let (_, fields) = stat.rsplit_once(") ")?;
     let has_ended = fields.starts_with('Z');
     fields.split(' ').nth(22 - 3).filter(|_| !has_ended).map(str::to_owned)

@@ -1,4 +1,4 @@
-//! One machine: an address, a node, and commands beside it.
+//! One machine, with an address, a node, and commands run on it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -22,14 +22,14 @@ use crate::wait::wait_for;
 pub const CLIENT_PORT: u16 = 7480;
 /// Where a node serves other nodes unless told otherwise.
 pub const PEER_PORT: u16 = 7481;
-/// How long a node may take to say how it is.
+/// Timeout of a status call.
 const STATUS_MAX: Duration = Duration::from_secs(1);
 
 /// A machine of a [`Site`](super::Site).
 #[derive(Debug)]
 pub struct Machine {
     number: u8,
-    // First: its process ends before its network goes. Std locks: never held across an await.
+    // Declared first, so that the process exits before its network is removed. Std locks, never held across an await.
     node: Mutex<NodeProcess>,
     address: Mutex<Ipv4Addr>,
     namespace: Namespace,
@@ -38,7 +38,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Makes one and connects it to the switch.
+    /// Creates a machine and connects it to the switch.
     pub(super) fn new(number: u8, switch: &Namespace, site: &Dir) -> anyhow::Result<Machine> {
         let namespace = Namespace::create(site.namespace(&number.to_string()))?;
         let name = namespace.name();
@@ -51,8 +51,8 @@ impl Machine {
             .ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
         let dir = site.path().join(format!("machine{number}"));
         std::fs::create_dir(&dir)?;
-        // Keys would hide faults in how nodes tell each other apart. A variable, because the released program
-        // has no such flag. Nodes that a shell starts are secured.
+        // Keys would hide faults in how nodes tell each other apart. Use the variable, because the released program has
+        // no such flag. Nodes started from a shell are secured.
         let insecure = vec![("HOLDFAST_INSECURE_NETWORK".to_owned(), "1".to_owned())];
         let node = NodeProcess::new(
             Vec::new(),
@@ -63,13 +63,13 @@ impl Machine {
         Ok(Machine { number, node, address, namespace, site: site.path().to_owned(), dir })
     }
 
-    /// Its number at its site, from 1. It keeps that at another address.
+    /// Its number within its site, counted from 1. It stays the same if the address changes.
     #[must_use]
     pub fn number(&self) -> u8 {
         self.number
     }
 
-    /// Its address now.
+    /// Its current address.
     #[must_use]
     pub fn address(&self) -> Ipv4Addr {
         *lock(&self.address)
@@ -93,22 +93,22 @@ impl Machine {
         (self.address(), PEER_PORT).into()
     }
 
-    /// Where its node keeps its data; not there before the first start.
+    /// Its node's data directory, which does not exist before the first start.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    /// Another release of the program, from the next start of its node on.
+    /// Sets the release that its node runs from the next start.
     pub fn install(&self, program: &Path) {
         lock(&self.node).set_program(program.to_owned());
     }
 
-    /// Starts its node: `holdfast serve` on its data directory, reachable for clients at its
-    /// address, with these arguments and nothing else said. Waits for nothing.
+    /// Starts its node without waiting for it. Runs `holdfast serve` with only its data directory, its client address
+    /// and these arguments.
     ///
     /// # Errors
-    /// If it runs already, or cannot be started.
+    /// If it is already running, or cannot be started.
     pub fn serve(&self, args: &[&str]) -> anyhow::Result<()> {
         let (data_dir, endpoint) = (self.data_dir(), self.endpoint());
         let mut all = vec!["serve", "--data-dir", data_dir.to_str().context("a path of ours")?];
@@ -117,51 +117,51 @@ impl Machine {
         self.start(all.into_iter().map(str::to_owned).collect())
     }
 
-    /// Starts its node with exactly these arguments. Waits for nothing.
+    /// Starts its node with exactly these arguments, without waiting for it.
     ///
     /// # Errors
     /// As [`Machine::serve`].
     pub fn start(&self, args: Vec<String>) -> anyhow::Result<()> {
         let mut node = lock(&self.node);
-        // The process alone crosses to the thread that starts it; the lock stays.
+        // Pass only the process to the starting thread, not the lock guard.
         let node: &mut NodeProcess = &mut node;
         node.set_args(args);
         self.namespace.run(|| node.start())?;
         leftovers::note(&self.site, node.pid().context("it was started")?)
     }
 
-    /// SIGKILL for its node; returns when it is gone. Nothing if none runs.
+    /// Sends SIGKILL to its node and waits for the exit. Does nothing if no node is running.
     pub fn kill(&self) {
         lock(&self.node).kill();
     }
 
-    /// SIGTERM for its node; returns when it has ended.
+    /// Sends SIGTERM to its node and waits for the exit.
     ///
     /// # Errors
-    /// If none runs, or it does not end.
+    /// If no node is running, or it does not exit.
     pub async fn stop(&self) -> anyhow::Result<ExitStatus> {
         lock(&self.node).signal(Signal::TERM)?;
         self.ends(HANG).await
     }
 
-    /// Waits until its node has ended by itself.
+    /// Waits for its node to exit by itself.
     ///
     /// # Errors
-    /// If none runs, or it has not ended within this time.
+    /// If no node is running, or it has not exited within this time.
     pub async fn ends(&self, within: Duration) -> anyhow::Result<ExitStatus> {
         let ends = async || lock(&self.node).try_end().transpose();
         wait_for(&format!("the node of {self} ends"), within, ends).await?
     }
 
-    /// Whether its node runs.
+    /// Whether its node is running.
     ///
     /// # Errors
-    /// If it has ended by itself: with what it said last.
+    /// If it has exited unexpectedly, with the end of its log.
     pub fn check(&self) -> anyhow::Result<bool> {
         lock(&self.node).check()
     }
 
-    /// What its node says about itself; asked within a second.
+    /// Its node's status, with a timeout of one second.
     ///
     /// # Errors
     /// If it does not answer.
@@ -172,11 +172,11 @@ impl Machine {
         asked.status(&self.endpoint()).await.with_context(|| format!("status of {self}"))
     }
 
-    /// Runs `holdfast` with these arguments on it until that has ended. Blocks. Commands ask the
-    /// machine's own node unless told otherwise.
+    /// Runs `holdfast` with these arguments on this machine, and blocks until it exits. By default, commands talk to
+    /// the machine's own node.
     ///
     /// # Errors
-    /// If it cannot be started, or does not end within a minute.
+    /// If it cannot be started, or does not exit within a minute.
     pub fn holdfast(&self, args: &[&str]) -> anyhow::Result<Ended> {
         let endpoint = self.endpoint();
         let env = [("HOLDFAST_ENDPOINTS", endpoint.as_str()), crate::PATIENCE];
@@ -193,7 +193,7 @@ impl Machine {
         Ok(child)
     }
 
-    /// Pulls the cable out.
+    /// Unplugs the network cable.
     ///
     /// # Errors
     /// If the system refuses.
@@ -201,7 +201,7 @@ impl Machine {
         self.namespace.ip("link set eth0 down\n")
     }
 
-    /// Puts it back.
+    /// Plugs the network cable back in.
     ///
     /// # Errors
     /// If the system refuses.
@@ -209,7 +209,7 @@ impl Machine {
         self.namespace.ip("link set eth0 up\n")
     }
 
-    /// All that its nodes have said since the first start.
+    /// The full log of its nodes since the first start.
     ///
     /// # Errors
     /// If its log cannot be read.
@@ -222,7 +222,7 @@ impl Machine {
         }
     }
 
-    /// What its node has said since its last start.
+    /// Its node's log since the last start.
     ///
     /// # Errors
     /// If its log cannot be read.
@@ -237,7 +237,7 @@ impl Machine {
         &self.namespace
     }
 
-    /// Where it keeps everything.
+    /// The machine's directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
@@ -269,6 +269,6 @@ impl std::fmt::Display for Machine {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is behind these locks is whole between any two statements.
+    // The data under these locks is consistent between any two statements.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,19 +1,19 @@
-//! Machines with addresses of their own, for what goes wrong between machines.
+//! Simulated machines with their own addresses, for testing faults between machines.
 //!
 //! # The model
-//! A [`Site`] is a few [`Machine`]s on one switch. A machine is a network namespace with the address
-//! 10.77.0.N and a directory; the switch is a bridge in one more namespace, where the test itself
-//! runs, at 10.77.0.254. A machine runs one node, of any release, and commands beside it; it can lose
-//! its link and get another address. [`Forwarder`] is one address in front of several.
+//! A [`Site`] is a few [`Machine`]s on one switch. A machine is a network namespace with the address 10.77.0.N, plus a
+//! directory. The switch is a bridge in another namespace, where the test itself runs at 10.77.0.254. A machine runs
+//! one node of any release, and can also run commands. It can lose its link or get another address. A [`Forwarder`] is
+//! one address in front of several.
 //!
 //! # Invariants
-//! - No packet reaches the host's network: neither the machines nor the test's own sockets are there.
-//! - Two test processes never meet: names carry the pid, and each has a switch of its own.
-//! - Everything goes with the [`Site`], also when a test fails. What a killed test process left
-//!   behind goes when the next site is made.
+//! - No packet reaches the host's network, because neither the machines nor the test's sockets are on it.
+//! - Test processes never interfere: names include the pid, and each process has its own switch.
+//! - Dropping the [`Site`] removes everything, even if a test fails. Leftovers of a killed test process are removed
+//!   when the next site is created.
 //!
-//! It needs root and `ip` (iproute2). Without them a test says that it was skipped. It leaves out
-//! IPv6, routers and names.
+//! It needs root and `ip` (iproute2). Without them a test is reported as skipped. It does not cover IPv6, routers or
+//! host names.
 
 mod forwarder;
 mod leftovers;
@@ -34,7 +34,7 @@ use crate::skip::skip;
 use leftovers::Dir;
 use namespace::Namespace;
 
-/// The host part of the address at which the test itself is.
+/// The host part of the test's own address.
 const TEST_HOST: u8 = 254;
 /// How much of each log a failed test prints.
 const TAIL_LINES: usize = 60;
@@ -42,7 +42,7 @@ const TAIL_LINES: usize = 60;
 /// Some machines on one switch.
 #[derive(Debug)]
 pub struct Site {
-    // In this order: processes end before their namespaces and directories go.
+    // Field order matters: processes must exit before their namespaces and directories are removed.
     machines: Vec<Machine>,
     switch: Namespace,
     dir: Dir,
@@ -54,14 +54,14 @@ pub const fn address(host: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host)
 }
 
-/// Runs a test on the network of so many new machines, which are there afterwards no more. Where
-/// machines cannot be made it says that the test was skipped, and why.
+/// Runs a test on a network of `count` new machines, and removes them afterwards. If machines cannot be created,
+/// reports the test as skipped, with the reason.
 ///
 /// # Errors
-/// What the test says; the logs of all nodes are printed then. Also if a node panicked.
+/// The test's error, in which case the logs of all nodes are printed. Also fails if a node panicked.
 ///
 /// # Panics
-/// If the test does.
+/// If the test panics.
 pub fn test<F>(count: u8, test: F) -> anyhow::Result<()>
 where
     F: AsyncFnOnce(&Site) -> anyhow::Result<()> + Send,
@@ -76,7 +76,7 @@ where
     }
     let ended = std::thread::scope(|scope| {
         let run = || {
-            // Threads of the runtime are begun by this one and are where it is.
+            // The runtime's threads are spawned by this one, and inherit its namespace.
             site.switch.move_here()?;
             let runtime = tokio::runtime::Runtime::new()?;
             runtime.block_on(test(&site))
@@ -95,10 +95,10 @@ where
 }
 
 impl Site {
-    /// The machine that began at 10.77.0.`number`, from 1.
+    /// The machine that started at 10.77.0.`number`, counted from 1.
     ///
     /// # Panics
-    /// If there is none.
+    /// If it does not exist.
     #[must_use]
     pub fn machine(&self, number: u8) -> &Machine {
         let index = usize::from(number).checked_sub(1);
@@ -125,7 +125,7 @@ impl Site {
         Client::connect(config)
     }
 
-    /// Starts one address, at the test's own host, in front of these.
+    /// Starts a forwarder to these targets, on the test's own host.
     ///
     /// # Errors
     /// If it cannot listen.
@@ -133,7 +133,7 @@ impl Site {
         Forwarder::start(address(TEST_HOST), targets).await
     }
 
-    /// Gives a machine another address, and lets everybody forget who was there before.
+    /// Gives a machine another address, and makes all hosts forget the address's previous owner.
     ///
     /// # Errors
     /// If the system refuses.
@@ -167,7 +167,7 @@ impl Site {
     }
 }
 
-/// A switch with nothing on it, and the directory of its site.
+/// Creates an empty switch, and the directory of its site.
 fn switch() -> anyhow::Result<(Dir, Namespace)> {
     anyhow::ensure!(rustix::process::geteuid().is_root(), "a network namespace needs root");
     leftovers::sweep();

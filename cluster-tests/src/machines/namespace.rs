@@ -1,4 +1,4 @@
-//! A network namespace with a name, as ip-netns(8) makes them.
+//! A named network namespace, as created by ip-netns(8).
 
 use std::fs::File;
 use std::io::Write as _;
@@ -12,7 +12,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 /// Where `ip netns` keeps them, by name.
 const NAMED: &str = "/run/netns";
 
-/// A network of its own. Dropping it removes the name; the network goes with its last process.
+/// A network namespace. Dropping it removes the name, and the network disappears with its last process.
 #[derive(Debug)]
 pub(super) struct Namespace {
     name: String,
@@ -28,7 +28,7 @@ impl Namespace {
         &self.name
     }
 
-    /// Carries out commands of ip(8) in it, one a line.
+    /// Runs ip(8) commands in it, one per line.
     pub(super) fn ip(&self, commands: &str) -> anyhow::Result<()> {
         let done = ip(&["-n", &self.name, "-batch", "-"], commands);
         done.map(drop).with_context(|| commands.to_owned())
@@ -40,7 +40,7 @@ impl Namespace {
         Ok(pids.lines().map(str::parse).collect::<Result<_, _>>()?)
     }
 
-    /// Moves this thread into it, for good. Threads and processes that it starts are there too.
+    /// Moves this thread into the namespace permanently. Threads and processes that it starts inherit the namespace.
     pub(super) fn move_here(&self) -> anyhow::Result<()> {
         let path = Path::new(NAMED).join(&self.name);
         let namespace = File::open(&path).with_context(|| format!("open {}", path.display()))?;
@@ -48,7 +48,7 @@ impl Namespace {
             .with_context(|| format!("enter {}", self.name))
     }
 
-    /// Does something in it, and waits for that.
+    /// Runs a function in the namespace, and waits for its result.
     pub(super) fn run<T: Send>(
         &self,
         job: impl FnOnce() -> anyhow::Result<T> + Send,
@@ -72,16 +72,16 @@ pub(super) fn delete(name: &str) {
     }
 }
 
-/// The names of all there are.
+/// The names of all namespaces.
 pub(super) fn names() -> Vec<String> {
-    // Without the directory nobody has made one yet.
+    // The directory does not exist until a namespace has been created.
     let Ok(entries) = std::fs::read_dir(NAMED) else { return Vec::new() };
     entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
 /// Runs ip(8) with this input, and returns what it prints.
 fn ip(args: &[&str], input: &str) -> anyhow::Result<String> {
-    // It is not on every user's path.
+    // `ip` is not on every user's path.
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     let mut child = Command::new("ip")
         .args(args)
@@ -91,7 +91,7 @@ fn ip(args: &[&str], input: &str) -> anyhow::Result<String> {
         .stderr(Stdio::piped())
         .spawn()
         .context("run ip (iproute2)")?;
-    // Closed at the end of the statement, which ends the commands.
+    // Stdin is closed at the end of this statement, which ends the commands.
     child.stdin.take().context("its input is a pipe")?.write_all(input.as_bytes())?;
     let output = child.wait_with_output()?;
     let said = String::from_utf8_lossy(&output.stderr);

@@ -1,8 +1,8 @@
-//! A shell on a machine, for commands as documentation gives them.
+//! A shell on a machine, for running commands exactly as the documentation gives them.
 //!
-//! The machine has its own /etc, /var/lib, /usr/local/bin and /root; all else is the host's, and the
-//! script must leave it alone. `holdfast` is the program under test. There is no systemd:
-//! [`SYSTEMCTL`] takes its place and runs what a unit file says.
+//! The machine has its own /etc, /var/lib, /usr/local/bin and /root. Everything else is the host's, and the script must
+//! leave it alone. `holdfast` is the program under test. There is no systemd: [`SYSTEMCTL`] replaces it and runs unit
+//! files.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,30 +15,30 @@ use super::leftovers;
 use super::machine::Machine;
 use crate::programs;
 
-/// What a machine has of its own, and where it is in its directory.
+/// A machine's private paths, and their locations in its directory.
 const OWN: [(&str, &str); 4] =
     [("etc", "/etc"), ("lib", "/var/lib"), ("bin", "/usr/local/bin"), ("home", "/root")];
 /// Where the program is installed.
 const PROGRAM: &str = "/usr/local/bin/holdfast";
-/// Puts that in place, for the script and all that it starts, and runs it.
+/// Mounts the private paths for the script and its children, and runs the script.
 const ENTER: &str = "\
 while [ \"$1\" != -- ]; do mount --bind \"$1\" \"$2\"; shift 2; done; shift
 cd /root; exec sh -eu -c \"$1\"";
 /// Runs units without systemd.
 const SYSTEMCTL: &str = include_str!("systemctl");
 
-/// What a script said, and how it ended.
+/// A script's output and result.
 #[derive(Debug)]
 pub struct Said {
-    /// Whether its last command, and all before it, succeeded.
+    /// Whether all its commands succeeded.
     pub success: bool,
-    /// On standard output and standard error, in order.
+    /// Standard output and standard error, interleaved.
     pub text: String,
 }
 
 impl Machine {
-    /// Runs a shell script on this machine, as root, until it ends; it stops at the first command that
-    /// fails. What it leaves running goes on. Blocks.
+    /// Runs a shell script on this machine as root, and blocks until it ends. It stops at the first failed command.
+    /// Background processes keep running.
     ///
     /// # Errors
     /// If it cannot be run.
@@ -54,7 +54,7 @@ impl Machine {
         for (own, place) in OWN {
             shell.arg(root.join(own)).arg(place);
         }
-        // Not a link: other users may not get to where it was built.
+        // Not a symlink, because other users may be unable to access the build directory.
         shell.arg(programs::holdfast()?).arg(PROGRAM);
         shell.args(["--", script]).envs([("HOME", "/root"), crate::PATIENCE]).stdin(Stdio::null());
         shell.envs(crate::slow_elections()).stdout(out.try_clone()?).stderr(out);
@@ -67,7 +67,7 @@ impl Machine {
     }
 }
 
-/// Fills what a machine has of its own.
+/// Populates a machine's private directories.
 fn furnish(root: &Path) -> anyhow::Result<()> {
     for (own, _) in OWN.iter().skip(1) {
         std::fs::create_dir_all(root.join(own))?;

@@ -1,4 +1,4 @@
-//! Every id and fence that any node has given out.
+//! Records every id and fence that any node has issued.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,7 +10,7 @@ use holdfast_cluster_tests::millis;
 
 /// How long a client waits for a node that may be unable to serve.
 const CALL_MAX: Duration = Duration::from_secs(2);
-/// The pause of a client between two draws.
+/// A client's pause between two draws of new numbers.
 const PAUSE: Duration = millis(400);
 
 #[derive(Clone, Default)]
@@ -20,9 +20,9 @@ pub(super) struct Ledger(Arc<Mutex<Book>>);
 struct Book {
     /// How many draws have begun. Each uses its number as the name of all that it creates.
     begun: u64,
-    /// The draw that got a number of a kind.
+    /// The draw that got each number, by kind and number.
     given: BTreeMap<(&'static str, u64), u64>,
-    /// The draws whose object was acknowledged, with the cluster if that is certain.
+    /// The draws whose object was acknowledged, with the cluster if it is known.
     objects: BTreeMap<u64, Option<String>>,
     /// What the last check found, and the first draw after it.
     checked: (BTreeSet<u64>, u64),
@@ -30,7 +30,7 @@ struct Book {
 }
 
 impl Ledger {
-    /// Draws at this endpoint until the task is aborted, whichever node runs there.
+    /// Draws numbers at this endpoint until the task is aborted, regardless of which node runs there.
     pub(super) async fn draw_at(self, endpoint: String) {
         loop {
             if tokio::net::TcpStream::connect(&endpoint).await.is_ok() {
@@ -45,8 +45,8 @@ impl Ledger {
         }
     }
 
-    /// Checks a cluster that serves. It must have all that it has acknowledged, and after orderly acts also all that
-    /// the cluster before it had.
+    /// Checks a serving cluster. It must have everything that it acknowledged. After orderly acts, it must also have
+    /// everything that the previous cluster had.
     pub(super) async fn check(&self, client: &Client, is_orderly: bool) -> anyhow::Result<()> {
         let next = self.book().begun;
         let cluster = self.draw(client).await?;
@@ -67,7 +67,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// How many ids and fences were given.
+    /// How many ids and fences were issued.
     pub(super) fn numbers(&self) -> usize {
         self.book().given.len()
     }
@@ -93,7 +93,7 @@ impl Ledger {
         {
             self.note("fence", token, draw);
         }
-        // A client may go over to another cluster between two calls.
+        // A client may switch to another cluster between two calls.
         if client.cluster().members().await?.header.cluster_id == before {
             self.book().objects.insert(draw, Some(before.clone()));
         }

@@ -1,12 +1,13 @@
-//! A seeded search of operators' acts on real nodes: whatever is stopped, copied, moved, started from an old copy or
-//! beside its original, or has its disk filled, the cluster serves or names a way out that works. No id or fence is
-//! given twice, and orderly acts lose nothing. // N1 N6 N12 G9
+//! A seeded search over operator actions (*acts*) on real nodes. Nodes are stopped, copied, moved, started from old
+//! copies or beside their originals, and their disks are filled. The cluster must either serve or suggest a remedy that
+//! works. No id or fence is issued twice, and orderly acts lose nothing. // N1 N6 N12 G9
 //!
-//! A seed has some rounds. Each is a few acts (`plan`, `site`), after which the `operator` follows the program's advice
-//! until the cluster is healthy. All the time, clients draw numbers at every address (`ledger`).
+//! A seed has several rounds. Each round is a few acts (`plan`, `site`), after which the `operator` follows the
+//! program's advice until the cluster is healthy. Throughout, clients draw new ids and fences at every address
+//! (`ledger`).
 //!
-//! `HOLDFAST_SEED=7` runs one seed with all its rounds, and `HOLDFAST_SEED=7..20` several. A seed repeats its acts,
-//! not their timing. `HOLDFAST_KEEP=1` keeps the logs of a seed that fails.
+//! `HOLDFAST_SEED=7` runs one seed with all its rounds, and `HOLDFAST_SEED=7..20` several. A seed reproduces its acts,
+//! but not their timing. `HOLDFAST_KEEP=1` keeps the logs of a failed seed.
 
 mod ledger;
 mod node;
@@ -51,7 +52,7 @@ impl Journal {
     }
 }
 
-/// What the seeds have done.
+/// Totals over all seeds.
 #[derive(Default)]
 struct Totals {
     acts: usize,
@@ -110,7 +111,7 @@ fn seeds() -> anyhow::Result<(Range<u64>, usize)> {
     Ok((seeds, FULL_ROUNDS))
 }
 
-/// Runs one seed. Its error has the journal and the ends of the logs.
+/// Runs one seed. Its error includes the journal and the tails of the logs.
 async fn search(
     seed: u64,
     rounds: usize,

@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use holdfast_cluster_tests::{HANG, NodeProcess, copy_dir, slow_elections};
 use rustix::process::Signal;
 
-/// A small reserve and quota, so that small disks do, and a short log, so that nodes need snapshots.
+/// A small reserve and quota, so that small disks suffice, and a short log, so that nodes need snapshots.
 const SETTINGS: [&str; 4] = [
     "--disk-floor-bytes=67108864",
     "--quota-bytes=16777216",
@@ -27,7 +27,7 @@ pub(super) struct Node {
     pub(super) seat: Seat,
     /// Whether its last start had `--moved`.
     pub(super) is_moved: bool,
-    /// What it printed when it ended by itself, until it is started again.
+    /// The error that it printed when it exited by itself. Cleared when it is restarted.
     pub(super) refusal: Option<String>,
     process: NodeProcess,
 }
@@ -41,7 +41,7 @@ impl Node {
         Ok(Node { dir, seat, is_moved: false, refusal: None, process })
     }
 
-    /// Starts it unless it runs. As the unit file of the docs does, it always names the other nodes.
+    /// Starts it unless it is running. Like the unit file in the docs, it always lists the other nodes.
     pub(super) fn start(&mut self, endpoints: &[String], moved: bool) -> anyhow::Result<()> {
         if self.runs()? {
             return Ok(());
@@ -58,7 +58,7 @@ impl Node {
         if self.runs()? { self.process.signal(signal) } else { Ok(()) }
     }
 
-    /// Waits for its end after a signal.
+    /// Waits for it to exit after a signal.
     pub(super) fn wait(&mut self) -> anyhow::Result<()> {
         if self.process.pid().is_some() {
             ensure!(self.process.wait_end(HANG)?.code() != Some(70), "it has hit a bug");
@@ -66,7 +66,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether it runs. If it has ended by itself, it must have said why.
+    /// Whether it is running. If it exited by itself, it must have printed the reason.
     pub(super) fn runs(&mut self) -> anyhow::Result<bool> {
         if self.process.pid().is_none() {
             return Ok(false);
@@ -92,7 +92,7 @@ impl Node {
 
 /// Copies a directory as an operator does. `to` may exist.
 pub(super) fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    // A node that was stopped at once may not have created its directory.
+    // A node that was stopped immediately may not have created its directory.
     std::fs::create_dir_all(from)?;
     copy_dir(from, to)
 }

@@ -1,7 +1,7 @@
-//! An operator who brings a cluster back to health, and knows only the ways out that the program prints.
+//! A simulated operator who restores a cluster's health, using only the remedies that the program prints.
 //!
-//! The sources are the error with which a node ends, `holdfast status`, `holdfast doctor`, and `holdfast help CODE`.
-//! The operator takes the mildest step that they name. It is a failure if they name none, or if the steps lead nowhere.
+//! The sources are a node's exit error, `holdfast status`, `holdfast doctor`, and `holdfast help CODE`. The operator
+//! takes the mildest step that they suggest. The test fails if they suggest nothing, or if the steps do not help.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,14 +14,15 @@ use super::Journal;
 use super::node::Node;
 use super::site::Site;
 
-/// How long a verdict must last before the operator gives up data for it. Nodes may still be sorting it out.
+/// How long a verdict must persist before the operator discards data because of it. The nodes may still recover by
+/// themselves.
 const LASTING: Duration = Duration::from_secs(12);
-/// More steps than this go round in a circle.
+/// More steps than this mean that the operator is going in circles.
 const STEPS_MAX: usize = 24;
-/// How long a look at the members may take.
+/// Timeout for listing the members.
 const LOOK_MAX: Duration = Duration::from_secs(5);
 
-/// The steps that gave up a directory.
+/// The steps that discarded a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Losses {
     pub(super) replaced: usize,
@@ -31,7 +32,7 @@ pub(super) struct Losses {
 pub(super) struct Operator<'a> {
     site: &'a mut Site,
     journal: &'a mut Journal,
-    /// What was said about each machine that is to join anew.
+    /// The message about each machine that must rejoin with an empty directory.
     condemned: BTreeMap<usize, String>,
     losses: Losses,
     steps: usize,
@@ -39,7 +40,7 @@ pub(super) struct Operator<'a> {
 }
 
 impl Operator<'_> {
-    /// Starts the nodes that do not run, and follows the program's advice until all of them vote in a healthy cluster.
+    /// Starts the stopped nodes, and follows the program's advice until all of them are voters in a healthy cluster.
     pub(super) async fn heal(site: &mut Site, journal: &mut Journal) -> anyhow::Result<Losses> {
         let (condemned, losses) = Default::default();
         let mut operator =
@@ -56,7 +57,7 @@ impl Operator<'_> {
                 .await;
             operator.read_refusals()?;
             let status = operator.site.run(&["status"])?;
-            // A node that has changed its cluster is still sorting it out.
+            // A node that has just changed its cluster is still settling.
             let identities: Vec<_> = operator.site.nodes.iter().map(Node::identity).collect();
             let seen = Some((status.code, identities));
             if verdict != seen {
@@ -79,7 +80,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Follows the help of each node that has ended by itself.
+    /// Follows the help text of each node that exited by itself.
     fn read_refusals(&mut self) -> anyhow::Result<()> {
         for index in 0..self.site.nodes.len() {
             let node = &mut self.site.nodes[index];
@@ -92,7 +93,7 @@ impl Operator<'_> {
                 self.step(&format!("free space on machine {index}, and start it"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("stop the original first") {
-                // Each act that starts both has stopped one of them since.
+                // Any act that starts both a copy and its original has stopped one of them by now.
                 self.step(&format!("start machine {index} again"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("--moved") && !is_moved {
@@ -149,7 +150,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Removes the members that are gone, and joins each condemned machine with an empty directory.
+    /// Removes the lost members, and rejoins each condemned machine with an empty directory.
     async fn replace(&mut self) -> anyhow::Result<()> {
         let said = self.condemned.values().next().cloned().unwrap_or_default();
         if !self.remove_absent(code(&said).unwrap_or_default()).await? {
@@ -163,7 +164,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Removes each member that runs on no machine. False if that must be tried again.
+    /// Removes each member that is not running on any machine. Returns false if that must be retried.
     async fn remove_absent(&mut self, because: &str) -> anyhow::Result<bool> {
         let Some(present) = self.present()? else { return Ok(false) };
         let Ok(members) = self.site.client(LOOK_MAX).cluster().members().await else {
@@ -198,7 +199,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Whether a text, or the section of the runbook that belongs to it, leads to `recover`.
+    /// Whether a text, or its runbook section, recommends `recover`.
     fn names_recovery(&self, said: &str, section: Option<&str>) -> anyhow::Result<bool> {
         let section = section.map(|code| self.site.run(&["help", code])).transpose()?;
         let names = |text: &str| text.contains("holdfast recover");
@@ -242,7 +243,7 @@ impl Operator<'_> {
         clusters.into_values().max_by_key(size).context("no directory has a cluster")
     }
 
-    /// The ids of the nodes that run; `None` while one of them is joining.
+    /// The ids of the running nodes, or `None` while one of them is joining.
     fn present(&mut self) -> anyhow::Result<Option<Vec<u64>>> {
         let mut ids = Vec::new();
         for node in &mut self.site.nodes {

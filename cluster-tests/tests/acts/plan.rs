@@ -1,4 +1,4 @@
-//! What the operator does, drawn from a seed.
+//! Generates the operator's acts from a seed.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -6,33 +6,34 @@ use rand::{RngExt as _, SeedableRng as _};
 /// The indexes of some machines.
 pub(super) type Machines = Vec<usize>;
 
-/// One act. It does not wait for the cluster, so the next one may interrupt what it has begun.
+/// One act. It does not wait for the cluster, so the next act may interrupt its effects.
 #[derive(Clone, Debug)]
 pub(super) enum Act {
     /// Stops nodes with SIGTERM.
     Stop(Machines),
     /// Stops nodes with SIGKILL.
     Kill(Machines),
-    /// Starts those of them that do not run.
+    /// Starts those of these nodes that are stopped.
     Start(Machines),
     /// Lets the clients work, or the nodes wait.
     Wait { ms: u64 },
-    /// Stops nodes, puts a copy of each directory on the shelf, and starts them again.
+    /// Stops nodes, stores a copy of each directory on the shelf, and restarts them.
     Copy(Machines),
     /// Stops nodes, and starts a copy of each with `--moved`.
     Move { machines: Machines, readdress: bool },
     /// Stops nodes, and starts a copy from the shelf for each. `age` 0 is the newest.
     StartOld { machines: Machines, age: usize, in_place: bool, moved: bool },
-    /// Stops nodes, and starts the directories that they had before.
+    /// Stops nodes, and starts them from their previous directories.
     GoBack(Machines),
-    /// Starts copies with `--moved` at other addresses, beside the originals. Then it stops one of the two.
+    /// Starts copies with `--moved` at other addresses, beside the originals. Then stops either the copies or the
+    /// originals.
     Beside { machines: Machines, age: Option<usize>, copies_first: bool, keep_copies: bool },
-    /// Fills disks until so many bytes are left, and overwrites large values.
+    /// Fills disks until `leave` bytes are left, and overwrites large values.
     Fill { machines: Machines, leave: u64 },
 }
 
 impl Act {
-    /// Whether each node goes on with all its data, so that nothing may be lost and no node refused.
+    /// Whether each node continues with all its data, so that nothing may be lost and no node may be refused.
     pub(super) fn is_orderly(&self) -> bool {
         !matches!(self, Act::StartOld { .. } | Act::GoBack(_) | Act::Beside { .. })
     }
@@ -51,10 +52,10 @@ impl Plan {
         Plan { size: [1, 2, 3, 3, 3, 3, 3, 3][rng.random_range(0..8)], rng }
     }
 
-    /// The acts before the operator next looks at the cluster.
+    /// Generates the acts before the operator's next check of the cluster.
     pub(super) fn round(&mut self) -> Vec<Act> {
         let mut acts: Vec<Act> = (0..self.rng.random_range(1..=4)).map(|_| self.act()).collect();
-        // A copy of the only voter keeps its counters, so two lives of one directory do give numbers twice.
+        // A copy of the only voter keeps its counters, so running both copies does issue numbers twice.
         acts.retain(|act| self.size > 1 || act.is_orderly());
         acts
     }
@@ -80,7 +81,7 @@ impl Plan {
         }
     }
 
-    /// All of them half of the time, and never none.
+    /// Picks at least one machine, and all of them half of the time.
     fn machines(&mut self) -> Machines {
         let all = (1_u32 << self.size) - 1;
         let chosen = if self.rng.random() { all } else { self.rng.random_range(1..=all) };

@@ -16,15 +16,15 @@ use tokio::time::sleep;
 use super::node::{Node, Seat, copy};
 use super::plan::Act;
 
-/// For a node's directory, the one before it, and a copy beside it.
+/// Enough for a node's directory, its previous one, and a copy.
 const DISK_BYTES: u64 = 1 << 30;
 /// How long copies run alone, and then beside the originals: enough for an election or for copies to agree.
 const TRIAL: Duration = Duration::from_secs(4);
-/// How many overwrites of 1 MB follow the filling of a disk, at most.
+/// Maximum number of 1 MB overwrites after a disk is filled.
 const OVERWRITES: u8 = 24;
-/// How long one of them may take. A cluster with full disks need not answer.
+/// Timeout of one overwrite. A cluster with full disks need not answer.
 const OVERWRITE_MAX: Duration = Duration::from_secs(3);
-/// How long a node may take to look at its disk.
+/// How long a node may take to check its disk.
 const NOTICED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct Site {
@@ -40,7 +40,7 @@ struct Machine {
     seats: [Seat; 2],
     /// Copies of its directories, the newest last.
     shelf: Vec<PathBuf>,
-    /// The node that it had before the present one.
+    /// The machine's previous node.
     original: Option<Node>,
 }
 
@@ -69,7 +69,7 @@ impl Site {
         Ok(site)
     }
 
-    /// Where the present nodes serve clients.
+    /// The client endpoints of the current nodes.
     pub(super) fn endpoints(&self) -> Vec<String> {
         endpoints(&self.nodes)
     }
@@ -79,12 +79,12 @@ impl Site {
         self.machines.iter().flat_map(|machine| &machine.seats)
     }
 
-    /// A new client of the present nodes.
+    /// A new client of the current nodes.
     pub(super) fn client(&self, call_timeout: Duration) -> Client {
         Client::connect(ClientConfig { call_timeout, ..ClientConfig::new(self.endpoints()) })
     }
 
-    /// Runs a command against the present nodes.
+    /// Runs a command against the current nodes.
     pub(super) fn run(&self, args: &[&str]) -> anyhow::Result<Ended> {
         run_holdfast(args, &[("HOLDFAST_ENDPOINTS", &self.endpoints().join(","))], HANG)
     }
@@ -148,19 +148,19 @@ impl Site {
         machines.iter().try_for_each(|index| self.nodes[*index].wait())
     }
 
-    /// Gives a machine another directory, at its present address.
+    /// Gives a machine another directory, at its current address.
     pub(super) fn give(&mut self, index: usize, dir: PathBuf) -> anyhow::Result<()> {
         self.change(index, Node::new(dir, self.nodes[index].seat.clone())?)
     }
 
-    /// A path for a new directory, with room for it.
+    /// Returns a path for a new directory, making sure that there is space for it.
     pub(super) fn new_dir(&mut self, index: usize) -> anyhow::Result<PathBuf> {
         self.free(index)?;
         self.dirs_made += 1;
         Ok(self.machines[index].disk.path().join(format!("data-{}", self.dirs_made)))
     }
 
-    /// Deletes what [`Act::Fill`] has put on a disk; false if there was nothing.
+    /// Deletes what [`Act::Fill`] put on a disk. Returns false if there was nothing.
     pub(super) fn free(&self, index: usize) -> anyhow::Result<bool> {
         let filler = self.filler(index);
         let is_filled = filler.exists();
@@ -170,7 +170,7 @@ impl Site {
         Ok(is_filled)
     }
 
-    /// Puts a node in the place of the stopped one, which becomes the original.
+    /// Replaces the stopped node with `node`. The stopped one becomes the original.
     fn change(&mut self, index: usize, node: Node) -> anyhow::Result<()> {
         let original = std::mem::replace(&mut self.nodes[index], node);
         let forgotten = self.machines[index].original.replace(original);
@@ -185,7 +185,7 @@ impl Site {
         Ok(())
     }
 
-    /// A copy on the shelf, or else the present directory.
+    /// A copy on the shelf, or else the current directory.
     fn source(&self, index: usize, age: Option<usize>) -> PathBuf {
         let shelf = &self.machines[index].shelf;
         let old = age.and_then(|age| shelf.get(shelf.len().saturating_sub(age + 1)));
@@ -264,13 +264,13 @@ impl Site {
         let room = statvfs(self.machines[index].disk.path())?;
         let take = (room.f_bavail * room.f_frsize).saturating_sub(leave).max(1);
         match fallocate(&filler, FallocateFlags::empty(), 0, take) {
-            // A node has taken some of the room meanwhile, and the filler has the rest.
+            // On ENOSPC, a node took some space meanwhile, and the filler has the rest.
             Ok(()) | Err(rustix::io::Errno::NOSPC) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Overwrites a large value until the cluster refuses or fails to.
+    /// Overwrites a large value until the cluster refuses or fails.
     async fn overwrite(&self) {
         let state = self.client(OVERWRITE_MAX).with_namespace("large").state();
         let Ok(object) = state.get_object_id("large", "Test").await else { return };

@@ -14,19 +14,19 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Lie, Run};
 
-/// Short, so that many leases run out.
+/// Short, so that many leases expire.
 const TTL: Duration = millis(1000);
-/// Claims of one life.
+/// Number of claims under one lease.
 const TURNS: std::ops::Range<usize> = 1..8;
 /// Writes under the fence of one claim.
 const WRITES: std::ops::Range<usize> = 0..4;
-/// Pause between two of anything.
+/// Pause between any two actions.
 const PAUSE_MS: std::ops::Range<u64> = 0..60;
-/// The longest wait in line.
+/// The longest wait in the queue.
 const LINE_MAX: Duration = Duration::from_secs(10);
-/// For so much longer [`Lie::LateOwners`] believe in what they had.
+/// How much longer [`Lie::LateOwners`] rely on their claims.
 const LATE_US: u64 = 1_500_000;
-/// Clients of calls on state are numbered: writers first, then masters.
+/// The first client number for masters. Writers have the lower numbers.
 const FIRST_CLIENT: usize = 100;
 
 pub(super) struct Master {
@@ -38,18 +38,18 @@ pub(super) struct Master {
     written: u64,
 }
 
-/// What came of a claim.
+/// The outcome of a claim.
 enum Claim {
     Granted(u64),
     Taken,
-    /// It is not clear.
+    /// The outcome is unknown.
     GivenUp,
 }
 
-/// How a life goes on after a turn.
+/// What a master does after one claim.
 enum Next {
     Turn,
-    /// The lease is given up or lost; the fence, if it has one, is an old one now.
+    /// The lease is abandoned or lost. The fence, if any, is now stale.
     Death(Option<Fence>),
 }
 
@@ -68,8 +68,8 @@ impl Master {
         Ok(())
     }
 
-    /// From the opening of a lease to its end. Each life has a name of its own: the next one has to
-    /// wait until the lease of this one has run out.
+    /// Runs a master from the opening of a lease to its end. Each lease uses a new name, because reusing one would mean
+    /// waiting for the previous lease to expire.
     async fn live(&mut self) -> anyhow::Result<()> {
         self.lives += 1;
         let name = format!("master-{}-{}", self.number, self.lives);
@@ -93,14 +93,14 @@ impl Master {
         holder.close().await.map(drop).or_else(|error| during_faults(&error))
     }
 
-    /// Claims a source, keeps it for a while, and gives it back or dies.
+    /// Claims a source, holds it for a while, and then releases it or dies.
     async fn turn(
         &mut self,
         holder: &LeaseHolder,
         asked: &mut BTreeMap<i64, u64>,
     ) -> anyhow::Result<Next> {
         let source = self.run.sources[self.random.random_range(0..self.run.sources.len())];
-        // A claim that got no answer may be the one that was granted.
+        // An unanswered claim may be the one that was granted.
         let first = self.run.with(source)[0];
         let asked_us = *asked.entry(first).or_insert_with(boot_us);
         let token = match self.claim(holder, source).await {
@@ -124,7 +124,7 @@ impl Master {
         }
         let dies = failed.is_some() || self.random.random_ratio(1, 4);
         let mut until_us = match dies {
-            // Nobody renews from here on; it may believe until its own count has run out.
+            // Renewals stop here, but the master may rely on the lease until its local expiry.
             true => micros(holder.lost_at()),
             false => believed_until(holder),
         };
@@ -151,7 +151,7 @@ impl Master {
         }
     }
 
-    /// At once, or in line.
+    /// Claims a source, either at once or by queueing.
     async fn claim(&mut self, holder: &LeaseHolder, source: i64) -> Result<Claim, Error> {
         if self.random.random() {
             let invoked_us = boot_us();
@@ -178,7 +178,7 @@ impl Master {
         written.map(drop)
     }
 
-    /// What a dead master's process does that does not know that it is dead: writes under its fence.
+    /// Writes under a stale fence, like a master that does not know that it has been declared dead.
     async fn haunt(&mut self, fence: Option<Fence>) -> anyhow::Result<()> {
         let Some(fence) = fence else { return Ok(()) };
         for _ in 0..self.random.random_range(0..3) {
@@ -216,7 +216,7 @@ impl Master {
         self.run.recorder.call(self.number, key, op, invoked_us, outcome);
     }
 
-    /// Ends a life after an error, which has to be one that faults explain.
+    /// Ends the lease after an error, which must be explainable by the faults.
     async fn died(
         &self,
         holder: &LeaseHolder,
@@ -237,13 +237,13 @@ impl Master {
     }
 }
 
-/// The last moment up to now at which the holder took its claims for its own.
+/// The latest time, up to now, at which the holder relied on its claims.
 fn believed_until(holder: &LeaseHolder) -> u64 {
     let now_us = boot_us();
     if holder.is_live() { now_us } else { micros(holder.lost_at()) }
 }
 
-/// Nothing of what the clients ask is refused; but calls may go unanswered, and leases run out.
+/// Checks that faults explain an error. Calls may go unanswered and leases may expire, but no request may be refused.
 fn during_faults(error: &Error) -> anyhow::Result<()> {
     match error {
         Error::NotApplied { .. }
@@ -258,7 +258,7 @@ fn sighting(source: i64, token: Option<u64>, since_us: u64) -> Sighting {
     Sighting { source, token, revision: None, since_us, by_us: boot_us() }
 }
 
-/// Looks who owns what.
+/// Polls the owners of the change sources.
 pub(super) struct Observer {
     client: Client,
     run: Run,

@@ -1,5 +1,5 @@
-//! What clients are told while nodes die, freeze and lose each other is what one correct store
-//! could have told them; and if it were not, it would be noticed.
+//! While nodes are killed, frozen and partitioned, clients get only answers that a single correct store could have
+//! given. The tests also show that violations would be detected.
 
 mod masters;
 mod watchers;
@@ -27,34 +27,33 @@ const WRITERS: usize = 8;
 const MASTERS: usize = 4;
 const WATCHERS: usize = 3;
 const SOURCES: usize = 4;
-/// So many of them, the first ones, are a group.
+/// The first `GROUPED` change sources form a group.
 const GROUPED: usize = 2;
-/// After the last fault is mended a write goes through within this time.
+/// A write must succeed within this time after the last fault is healed.
 const PROGRESS_MAX: Duration = Duration::from_secs(5);
-/// And every client is served again within this time: calls that were on their way have to be given
-/// up first.
+/// Every client must be served again within this time. Calls in flight have to time out first.
 const ALL_PROGRESS_MAX: Duration = Duration::from_secs(10);
-/// How long a call may take: short, so that some get no answer.
+/// The call timeout. It is short, so that some calls go unanswered.
 const CALL_MAX: Duration = Duration::from_secs(3);
-/// And of one client in so many, which does not even wait for an election.
+/// One client in this many has a timeout shorter than an election.
 const IMPATIENT_IN: usize = 4;
 const IMPATIENT_MAX: Duration = millis(300);
-/// The keys that are written first and last, and by whom.
+/// The keys of the first and last write, and the clients that write them.
 const BEGIN: &str = "begin";
 const BEGINNER: usize = 200;
 const END: &str = "end";
 const ENDER: usize = 201;
 
-/// A client that tells something else than it was told, or does not do what it says.
+/// A deliberate client misbehaviour, which the checker must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lie {
     /// Reads are answered by a node that is cut off.
     StaleReads,
     /// Some writes are undone as soon as they are acknowledged.
     LostWrites,
-    /// Owners go on for a while after their lease has run out.
+    /// Owners keep using their claims for a while after their lease has expired.
     LateOwners,
-    /// Watchers leave a change out now and then.
+    /// Watchers occasionally skip a change.
     MissedChanges,
 }
 
@@ -76,7 +75,7 @@ struct Run {
 // G1 G2 G4 G5 G6 S3 S4 C4 C5 C6 M5 C7 S8 W1
 #[tokio::test(flavor = "multi_thread")]
 async fn history_under_random_faults_holds() -> anyhow::Result<()> {
-    // Faults go on for a round, then the cluster is given a moment to recover.
+    // Faults are injected for a round, then the cluster gets a moment to recover.
     let (rounds, round) =
         scale((40, Duration::from_secs(15)), (timed(3, 1), Duration::from_secs(12)));
     let seed = seed()?;
@@ -98,7 +97,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     let count = usize::try_from(rounds)?;
     let is_enough =
         |record: &Record| record.calls.len() > 500 * count && record.tenures.len() > 10 * count;
-    // A timed run has made that many while the faults went on.
+    // A timed run must have reached these counts during the faults.
     let within = timed(Duration::ZERO, HANG);
     wait_for("there are enough calls and tenures", within, || async {
         run.recorder.look(is_enough).then_some(())
@@ -130,10 +129,10 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// How many runs a lie may stay hidden in.
+/// Maximum number of runs in which a lie may go undetected.
 const LIE_ATTEMPTS: usize = 5;
 
-/// A real run with a client that lies: the rule that it breaks is named.
+/// In a real run with a lying client, the checker names the broken rule.
 #[tokio::test(flavor = "multi_thread")]
 async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
     let options = Options { hide_endpoints: true, network: true, ..Options::default() };
@@ -157,9 +156,9 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
             stale = Some(node);
         }
         let clients = run.start(stale).await?;
-        // Long enough for every kind of lie to be told.
+        // Run long enough for every kind of lie to occur.
         let told = |record: &Record| {
-            // Owners die by chance, and one is late only if an heir follows soon.
+            // Owners die at random, and a late owner is a violation only if an heir follows soon.
             let is_told = lie != Some(Lie::LateOwners)
                 || holdfast_history::check_tenures(&record.tenures).is_err();
             is_told && record.calls.len() > scale(400, 250) && record.tenures.len() > scale(12, 4)
@@ -171,7 +170,7 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
         let judged = judge(&record, lie);
         match judged.as_ref().err().map(holdfast_history::Error::rule) {
             None if lie.is_none() => {}
-            // Clients lie by chance, and a later write can hide a lie before anybody reads it.
+            // Clients lie at random, and a later write can hide a lie before it is read.
             None if attempt < LIE_ATTEMPTS => runs.push_back((lie, rules, attempt + 1)),
             None => bail!("{lie:?} was not caught in {attempt} runs"),
             Some(rule) => {
@@ -186,7 +185,7 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// By the rule that the lie breaks: others may be broken as well.
+/// Checks the rule that the lie should break. Other rules may be broken too.
 fn judge(record: &Record, lie: Option<Lie>) -> Result<u64, holdfast_history::Error> {
     use holdfast_history::{STEPS_MAX, check_keys, check_sightings, check_streams, check_tenures};
     match lie {
@@ -200,7 +199,7 @@ fn judge(record: &Record, lie: Option<Lie>) -> Result<u64, holdfast_history::Err
     }
 }
 
-/// Given by hand to repeat a run, else drawn.
+/// The seed given for repeating a run, or else a random one.
 fn seed() -> anyhow::Result<u64> {
     let seed = match std::env::var("HOLDFAST_SEED") {
         Ok(given) => given.parse().context("HOLDFAST_SEED is a number")?,
@@ -234,7 +233,7 @@ impl Run {
         Ok((run, stop))
     }
 
-    /// A client of its own session that begins with one node and stays there while that answers.
+    /// A client with its own session, which stays with one node as long as that node answers.
     fn client(&self, number: usize) -> Client {
         self.cluster.client_with(|config| {
             config.endpoints.clone_from(&self.endpoints);
@@ -245,7 +244,7 @@ impl Run {
         })
     }
 
-    /// What is claimed with this source, itself included.
+    /// The sources that are claimed together with this one, including itself.
     fn with(&self, source: i64) -> &[i64] {
         let index = self.sources.iter().position(|one| *one == source).expect("it is ours");
         if index < GROUPED { &self.sources[..GROUPED] } else { &self.sources[index..=index] }
@@ -267,7 +266,7 @@ impl Run {
         Ok(clients)
     }
 
-    /// Writes something, as a client of this number; returns its revision.
+    /// Makes a write as the client with this number, and returns its revision.
     async fn mark(&self, key: &str, number: usize) -> anyhow::Result<u64> {
         let op = Op::Set { value: key.as_bytes().into() };
         let invoked_us = boot_us();
@@ -284,8 +283,7 @@ impl Run {
         }
     }
 
-    /// Waits until calls are answered that begin from now on: how long it takes the first client,
-    /// and how long all of them.
+    /// Waits until new calls are answered. Returns how long that took for the first client, and for all clients.
     async fn progress(&self) -> anyhow::Result<(Duration, Duration)> {
         let mended_us = boot_us();
         let before = self.recorder.look(|record| record.calls.len());
@@ -308,7 +306,7 @@ impl Run {
         Ok((took(served.values().min()), took(served.values().max())))
     }
 
-    /// Waits until all clients have come to their ends; returns all that was noted.
+    /// Waits until all clients have finished, and returns the record.
     async fn finish(
         &self,
         stop: watch::Sender<bool>,
@@ -322,15 +320,15 @@ impl Run {
     }
 }
 
-/// What runs.
+/// The running client tasks.
 struct Clients {
     workers: JoinSet<anyhow::Result<()>>,
-    /// They end by themselves once they have seen the last write.
+    /// Watchers finish once they have seen the last write.
     watchers: JoinSet<anyhow::Result<()>>,
 }
 
 impl Clients {
-    /// Whether all of them still go on, as they should.
+    /// Checks that all clients are still running.
     fn check(&mut self) -> anyhow::Result<()> {
         let ended = self.workers.try_join_next().or_else(|| self.watchers.try_join_next());
         match ended {

@@ -1,4 +1,4 @@
-//! Clients that watch all that is written and who owns what.
+//! Clients that watch all writes and all changes of ownership.
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{Change, Client, Error, Event as Seen, Watch, WatchFilter, WatchOptions};
@@ -7,27 +7,27 @@ use holdfast_history::{Event, Sighting, Stream};
 
 use super::{END, Lie, Run};
 
-/// One of so many changes is left out by [`Lie::MissedChanges`].
+/// [`Lie::MissedChanges`] skips one change in this many.
 const MISSED_IN: usize = 20;
 
 pub(super) struct Watcher {
     number: usize,
     client: Client,
     run: Run,
-    /// Behind this revision.
+    /// The watch starts after this revision.
     after: u64,
     events: Vec<Event>,
     seen: usize,
 }
 
 impl Watcher {
-    /// One that is told of everything behind a revision.
+    /// Creates a watcher of all changes after a revision.
     pub(super) fn new(run: &Run, number: usize, after: u64) -> Watcher {
         let client = run.client(number).with_timeout(HANG);
         Watcher { number, client, run: run.clone(), after, events: Vec::new(), seen: 0 }
     }
 
-    /// Takes everything in until the last write has been seen.
+    /// Records all changes until the last write has been seen.
     pub(super) async fn go_on(mut self) -> anyhow::Result<()> {
         loop {
             let mut watch = match self.open().await {
@@ -64,7 +64,7 @@ impl Watcher {
         self.client.watch(options).await
     }
 
-    /// Goes on behind what no node that answers remembers; another watcher has to have seen that.
+    /// Skips history that no answering node still has. Another watcher must have seen it.
     fn skip(&mut self, error: Error, through: u64) -> anyhow::Result<()> {
         let Error::Refused { reason, fields, .. } = &error else { return Err(error.into()) };
         ensure!(reason == "COMPACTED", "{error}");
@@ -74,7 +74,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// The revision of the last write, if this is it.
+    /// Records a change. If it is the last write, returns its revision.
     fn take_in(&mut self, change: Change) -> anyhow::Result<Option<u64>> {
         let Change { revision, event } = change;
         let (name, value) = match event {

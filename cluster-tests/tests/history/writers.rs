@@ -1,4 +1,4 @@
-//! Clients that read and write a few keys, all of them the same ones.
+//! Clients that all read and write the same few keys.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Lie, Run};
 
-/// So few that calls on one key meet.
+/// Few enough that calls on one key overlap.
 const KEYS: usize = 6;
 /// Pause between two calls of a client at full scale.
 const PAUSE_MS: std::ops::Range<u64> = 0..30;
-/// A value that everybody writes, in one of so many writes; all others are written once.
+/// One write in this many uses a value that all clients share. All other values are unique.
 const SAME_IN: u32 = 10;
-/// One of so many writes is undone by [`Lie::LostWrites`].
+/// [`Lie::LostWrites`] undoes one write in this many.
 const UNDONE_IN: u32 = 8;
 
 pub(super) struct Writer {
@@ -24,17 +24,17 @@ pub(super) struct Writer {
     state: State,
     /// Answers the reads of [`Lie::StaleReads`].
     stale: Option<State>,
-    /// Of a session of its own, which undoes writes for [`Lie::LostWrites`].
+    /// A separate session that undoes writes for [`Lie::LostWrites`].
     other: Option<State>,
     run: Run,
     random: SmallRng,
     written: u64,
-    /// The revision of each key as it was told last.
+    /// The last known revision of each key.
     revisions: BTreeMap<String, u64>,
 }
 
 impl Writer {
-    /// One that is told by the node `stale` what it reads, if there is one.
+    /// Creates a writer. If `stale` is given, that node answers its reads.
     pub(super) fn new(run: &Run, number: usize, stale: Option<usize>) -> Writer {
         let only = |node| {
             let endpoints = vec![run.cluster.endpoint(node)];

@@ -1,4 +1,5 @@
-//! Mistakes, the habits of other stores, and requests of web sites are refused and change nothing. // H1 H2
+//! Mistakes, requests in the style of other stores, and requests from web sites are refused and change nothing. // H1
+//! H2
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Options};
@@ -8,7 +9,7 @@ use super::{Caller, run};
 const KEY: &str = "/v1/state?object=o&key=k";
 const VALUE: &str = "\"<script>hidden</script>\"";
 
-/// A status, and a request without headers. A PUT has a valid body.
+/// Each line has the expected status and a request without headers. A PUT has a valid body.
 const MISTAKES: &str = "\
     404 GET /v1
     404 GET /v1/kv/o/k
@@ -107,7 +108,7 @@ fn mistakes(caller: &Caller) -> anyhow::Result<()> {
             .context(header.to_owned())?;
     }
     caller.ask("POST /v1/lock?name=l&ttl=1m", &[], "{\"wait\": \"1m\"}")?.refusal(400)?;
-    // A GET stays a GET.
+    // A method override header is ignored.
     assert_eq!(
         caller.ask(&format!("GET {KEY}"), &["X-HTTP-Method-Override: DELETE"], "")?.body,
         VALUE
@@ -143,7 +144,7 @@ fn web_sites(caller: &Caller) -> anyhow::Result<()> {
     value.is_protected()
 }
 
-/// A tunnel, a proxy, a link on another site, and a health check.
+/// Legitimate callers: a tunnel, a proxy, a link on another site, and a health check.
 fn own_users(caller: &Caller) -> anyhow::Result<()> {
     for headers in [
         &["Host: localhost:17480"][..],

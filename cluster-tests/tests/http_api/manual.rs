@@ -73,7 +73,7 @@ fn commands(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     ensure!(printed.len() == expected.len(), "{printed:#?}");
     for (printed, expected) in printed.iter().zip(expected) {
         let last = printed.lines().last().unwrap_or_default();
-        // The verdict on a busy machine may be another one for a moment.
+        // On a busy machine the verdict may briefly differ.
         let expected = expected.replace("\"healthy\"", "…");
         ensure!(fits(last, &expected), "printed {printed}, not {expected}");
     }

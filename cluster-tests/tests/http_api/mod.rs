@@ -1,4 +1,4 @@
-//! `/v1` as its users meet it: through curl, a shell, HAProxy and Prometheus, and with bad input. // H1 H2
+//! `/v1` as users call it: through curl, a shell, HAProxy and Prometheus, and with bad input. // H1 H2
 
 mod bad_input;
 mod faults;
@@ -69,13 +69,13 @@ struct Caller {
 #[derive(Debug)]
 struct Answer {
     status: u16,
-    /// In lower case.
+    /// The response head, in lower case.
     head: String,
     body: String,
 }
 
 impl Caller {
-    /// With the credential of the cluster, if it has one.
+    /// A caller with the cluster's credential, if it has one.
     fn of(cluster: &Cluster, index: usize) -> Caller {
         let file = cluster.credential().map(|it| it.file().clone());
         let (ca, token) = file.map(|file| (file.ca, file.token.into())).unzip();
@@ -137,7 +137,7 @@ impl Answer {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
-    /// Checks that this is a complete error, of a request that was not applied. Returns its code.
+    /// Checks that this is a complete error for a request that was not applied. Returns its code.
     fn refusal(&self, status: u16) -> anyhow::Result<String> {
         ensure!(self.status == status, "not {status}: {self:?}");
         let error: Value = serde_json::from_str(&self.body).with_context(|| format!("{self:?}"))?;

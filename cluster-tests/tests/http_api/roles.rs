@@ -6,7 +6,7 @@ use holdfast_cluster_tests::Cluster;
 
 use super::{Caller, routes, run};
 
-/// What a caller may do in the namespace `jobs`; each includes those before it.
+/// What a caller may do in the namespace `jobs`. Each level includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 enum May {
     Nothing,
@@ -15,7 +15,7 @@ enum May {
     Write,
 }
 
-/// In this order they all succeed. `FENCE` is that of the lock's holder.
+/// These requests all succeed in this order. `FENCE` stands for the lock holder's fence.
 const REQUESTS: [(May, &str); 16] = [
     (May::SeeCluster, "GET /v1/openapi.json"),
     (May::SeeCluster, "GET /v1/status"),
@@ -65,7 +65,7 @@ async fn each_role_uses_only_its_routes() -> anyhow::Result<()> {
         try_all(&caller, may, fence.to_owned()).context(name)?;
         ensure!(may == May::Write || admin.revision()? == before, "{name} has changed something");
     }
-    // The namespace is that of the credential, and a lock belongs to the credential that took it.
+    // The namespace comes from the credential, and a lock belongs to the credential that took it.
     for line in ["POST /v1/lock/renew", "DELETE /v1/lock"] {
         writer.ask(&format!("{line}?name=secret&fence={fence}"), &[], "")?.refusal(403)?;
     }
@@ -90,7 +90,7 @@ fn try_all(caller: &Caller, may: May, mut fence: String) -> anyhow::Result<()> {
         let status = if may == May::Nothing { 401 } else { 403 };
         answer.refusal(status).with_context(|| line.clone())?;
         ensure!(!answer.body.contains("hidden") && answer.header("etag").is_none(), "{answer:?}");
-        // The other methods that read, and waiting, have the same rule.
+        // The same rule applies to the other read methods, and to waiting.
         if let Some(target) = line.strip_prefix("GET ") {
             let mut others = vec![format!("HEAD {target}")];
             if target.starts_with("/v1/holder") {

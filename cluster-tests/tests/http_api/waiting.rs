@@ -16,7 +16,7 @@ use crate::metrics::Exposition;
 struct Pending(JoinHandle<anyhow::Result<Answer>>);
 
 impl Pending {
-    /// `nth` counts it among the waiting requests.
+    /// Starts a request and waits until it is the `nth` waiting at the node.
     async fn start(
         cluster: &Cluster,
         caller: &Caller,
@@ -71,7 +71,7 @@ async fn changes(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let created = poll.answer()?;
     ensure!(created.body == "1" && created.header("holdfast-changed") == Some("true"));
 
-    // A deletion is found in the history, even if nobody waited for it.
+    // A deletion is found in the history, even if no request was waiting for it.
     expect(caller, 200, &format!("DELETE {value}"), &[], "")?;
     let (before, now) = (created.header("holdfast-revision").context("none")?, caller.revision()?);
     for (target, status, has_changed) in [
@@ -115,7 +115,7 @@ async fn queue(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// At full scale, the first request outlasts the time that a connection has for a probe.
+/// At full scale, the first request outlasts the time limit for a probe's connection.
 fn one_connection(caller: &Caller) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(&caller.endpoint)?;
     stream.set_read_timeout(Some(HANG))?;
@@ -148,7 +148,7 @@ async fn keys_and_waits_belong_to_their_credential() -> anyhow::Result<()> {
     expect(&admin, 200, "PUT /v1/state?object=job&key=k", &[], "\"secret\"")?;
     watches(&cluster, 0).await?;
     for answer in [poll.answer(), take.answer()].into_iter().flatten() {
-        // Without an answer, the node has closed the connection.
+        // If there is no answer, the node has closed the connection.
         answer.refusal(401)?;
     }
     let has_left = async || {

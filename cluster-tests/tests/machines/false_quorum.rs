@@ -1,8 +1,7 @@
-//! A write that is acknowledged is on a majority of machines, in the most natural way to start three
-//! nodes.
+//! An acknowledged write is on a majority of machines, when three nodes are started in the most obvious way.
 //!
-//! At ea948bb the peer address stayed at loopback: the leader dialled itself and counted its own
-//! answers as those of both others.
+//! At ea948bb the peer address stayed at loopback. The leader dialled itself, and counted its own answers as those of
+//! both other nodes.
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{machines, scale};

@@ -1,4 +1,4 @@
-//! `--form` that stayed in a unit file founds no second cluster when the disk is not mounted.
+//! A `--form` left in a unit file does not found a second cluster when the disk is not mounted.
 
 use anyhow::ensure;
 use holdfast_cluster_tests::machines;
@@ -27,7 +27,7 @@ fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()
         }
         turned_away?;
 
-        // With its disk it goes on.
+        // With its disk back, it continues.
         std::fs::remove_dir_all(&mounted)?;
         std::fs::rename(&away, &mounted)?;
         first.serve(&unit)?;

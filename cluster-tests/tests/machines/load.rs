@@ -1,4 +1,4 @@
-//! The load under which machines are changed.
+//! The write load that runs while machines are changed.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ impl Load {
         Ok(Load(Writers::start(&clients, Load::writers() / clients.len()).await?))
     }
 
-    /// Waits for the writes between two steps.
+    /// Waits for a batch of writes between two steps.
     pub(super) async fn go_on(&self) -> anyhow::Result<()> {
         self.0.go_on(scale(2_000, 12)).await
     }

@@ -1,4 +1,4 @@
-//! A machine that goes without a word: its connections end long after its node was succeeded.
+//! A machine disappears silently, so its connections close long after a new leader was elected.
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{HANG, machines, millis, scale, wait_for};
@@ -8,7 +8,7 @@ use super::{all_there, client_of, leader, peer_addr, start, voters, write};
 // N9
 #[test]
 fn the_next_leader_stays_when_connections_of_the_last_one_end() -> anyhow::Result<()> {
-    // Three of those that are left are a majority without the leader, and could elect another one.
+    // With five machines, three survivors are a majority without the new leader, and could elect another.
     machines::test(5, async |site| {
         start(site, peer_addr).await?;
         let (lost, before) = leader(site).await?;
@@ -23,7 +23,7 @@ fn the_next_leader_stays_when_connections_of_the_last_one_end() -> anyhow::Resul
         let list = format!("ss -Hnt state established dst {}", lost.address());
         for machine in others() {
             wait_for("its connections have ended", HANG, async || {
-                // Each look starts several processes.
+                // Each poll starts several processes.
                 tokio::time::sleep(millis(100)).await;
                 machine.shell(&list).ok()?.text.trim().is_empty().then_some(())
             })
@@ -32,7 +32,7 @@ fn the_next_leader_stays_when_connections_of_the_last_one_end() -> anyhow::Resul
         let client = client_of(site, &numbers);
         let keys = write(&client, "after", scale(200, 20)).await?;
         all_there(&client, &keys).await?;
-        // A busy machine may hold an election of its own; nobody is to think that this leader has gone.
+        // A busy machine may start an election anyway, but no node may conclude that this leader has exited.
         for machine in others() {
             let said = machine.said()?;
             ensure!(!said.contains(&format!("n{next} has ended")), "{machine}: {said}");

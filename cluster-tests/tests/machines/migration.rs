@@ -1,4 +1,4 @@
-//! A directory of each release, with work in progress, opens whole, also after a kill at any step of its
+//! A directory from each release, with work in progress, opens without loss, even after a kill at any step of its
 //! migration. // N7
 //!
 //! `cluster-tests/data/*-busy.tar.gz` were recorded as `old_data.rs` describes.
@@ -37,7 +37,7 @@ async fn a_migration_of_1cde42b_survives_a_kill_at_each_step() -> anyhow::Result
     killed_at_each_step("1cde42b", hold_lock).await
 }
 
-/// A frozen directory would hold keys and certificates that expire, so the release makes this one anew.
+/// A frozen directory would hold keys and certificates that expire, so the release creates this one for each run.
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<()> {
     let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
@@ -98,7 +98,7 @@ async fn without_room_the_directory_stays_with_its_release() -> anyhow::Result<(
     };
     let said = serve(&holdfast()?)?;
     ensure!(said.contains("error[no-room-to-migrate]") && said.contains("needs 2"), "{said}");
-    // Only the modes have changed.
+    // Only the file modes have changed.
     tar(&["-xzf", &archive, "-C", &root, "--one-top-level=before"])?;
     for name in ["CURRENT", "state-1", "raft-log"] {
         let [before, now] = ["before/data", "data"].map(|data| dir.join(data).join(name));
@@ -152,7 +152,7 @@ async fn killed_at_each_step(
     Ok(())
 }
 
-/// Starts a node, slowed down, and kills it after so many steps; returns whether it served before.
+/// Starts a slowed-down node, and kills it after `steps` steps. Returns whether it began serving first.
 fn kill_after(steps: usize, data: &Path) -> anyhow::Result<bool> {
     let mut strace = Command::new("strace");
     strace.args([
@@ -166,7 +166,7 @@ fn kill_after(steps: usize, data: &Path) -> anyhow::Result<bool> {
     strace.args(["--client-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"]);
     let mut strace = strace.stderr(Stdio::piped()).process_group(0).spawn()?;
     let (mut done, mut outcome, mut said) = (0, None, String::new());
-    // To its end, which comes when the node is gone.
+    // Read until the end, which comes when the node exits.
     for line in BufReader::new(strace.stderr.take().context("a pipe")?).lines() {
         let line = line?;
         done += usize::from(line.contains("(DELAYED)"));

@@ -1,6 +1,6 @@
-//! What goes wrong between machines: each has an address of its own here, one file a property.
+//! Faults between machines, each of which has its own address here. There is one file per property.
 //!
-//! The tests start nodes as a person would, with as little said as works.
+//! The tests start nodes as a user would, with as few flags as possible.
 
 mod false_quorum;
 mod form_again;
@@ -26,15 +26,15 @@ use holdfast_client::{Client, Member, NodeStatus, Role};
 use holdfast_cluster_tests::machines::{Machine, Site};
 use holdfast_cluster_tests::{HANG, as_flags, is_timed, wait_for, without_elections};
 
-/// How long a write is tried that must not be acknowledged: longer than the slowest election.
+/// How long to try a write that must not be acknowledged. This is longer than the slowest election.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
 /// How often nodes are asked whether they lead.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The name and class of the object that tests write to.
 const OBJECT: (&str, &str) = ("machines", "Test");
 
-/// Forms a cluster on the first machine and lets the others join it one by one, with these arguments
-/// for each besides. Returns when all of them vote; node N is on machine N.
+/// Forms a cluster on the first machine and joins the others one by one, each with the extra arguments from `more`.
+/// Returns when all are voters. Node N is on machine N.
 async fn start(site: &Site, more: impl Fn(&Machine) -> Vec<String>) -> anyhow::Result<()> {
     for machine in site.machines() {
         begin(site, machine, &more(machine)).await?;
@@ -42,8 +42,7 @@ async fn start(site: &Site, more: impl Fn(&Machine) -> Vec<String>) -> anyhow::R
     Ok(())
 }
 
-/// Starts the node of a machine for the first time, after those of all machines before it, and waits
-/// until it votes.
+/// Starts a machine's node for the first time, after those of all earlier machines, and waits until it is a voter.
 async fn begin(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Result<()> {
     let first = site.machine(1).endpoint();
     let mut args = if machine.number() == 1 { vec!["--form"] } else { vec!["--join", &first] };
@@ -52,7 +51,7 @@ async fn begin(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Resul
     votes(site, usize::from(machine.number())).await
 }
 
-/// Says where other nodes find this one: what the released program does not find out by itself.
+/// The flags that set the peer address, which the released program does not derive by itself.
 fn peer_addr(machine: &Machine) -> Vec<String> {
     vec!["--peer-addr".to_owned(), machine.peer_endpoint()]
 }
@@ -62,12 +61,12 @@ fn steady(machine: &Machine) -> Vec<String> {
     [peer_addr(machine), as_flags(without_elections())].concat()
 }
 
-/// Waits until the node of a machine says how it is. A single look gives it only a second.
+/// Waits until a machine's node reports its status. Each poll allows only a second.
 async fn status_of(machine: &Machine) -> anyhow::Result<NodeStatus> {
     wait_for(&format!("{machine} answers"), HANG, async || machine.status().await.ok()).await
 }
 
-/// Waits until so many nodes vote, as the leader sees it.
+/// Waits until the leader sees `count` voters.
 async fn votes(site: &Site, count: usize) -> anyhow::Result<()> {
     wait_for(&format!("{count} nodes vote"), HANG, async || {
         let (_, status) = leads(site).await?;
@@ -76,12 +75,12 @@ async fn votes(site: &Site, count: usize) -> anyhow::Result<()> {
     .await
 }
 
-/// Waits until a machine leads, and returns it with what it says.
+/// Waits until a machine leads, and returns it with its status.
 async fn leader(site: &Site) -> anyhow::Result<(&Machine, NodeStatus)> {
     wait_for("there is a leader", HANG, async || leads(site).await).await
 }
 
-/// The machine that leads now, by its own word; of two the one with the higher term.
+/// The machine that claims to lead. If two do, the one with the higher term.
 async fn leads(site: &Site) -> Option<(&Machine, NodeStatus)> {
     let leaders = answers(site)
         .await
@@ -90,10 +89,10 @@ async fn leads(site: &Site) -> Option<(&Machine, NodeStatus)> {
     leaders.max_by_key(|(_, status)| status.header.term)
 }
 
-/// What the nodes that answer say about themselves.
+/// The statuses of the nodes that answer.
 async fn answers(site: &Site) -> Vec<(&Machine, NodeStatus)> {
     if !is_timed() {
-        // Each look opens a connection to every machine, which is costly without optimisation.
+        // Each poll opens a connection to every machine, which is costly without optimisation.
         tokio::time::sleep(4 * LOOK_EVERY).await;
     }
     let ask = async |machine| Some((machine, Machine::status(machine).await.ok()?));
@@ -105,10 +104,10 @@ fn voters(status: &NodeStatus) -> Vec<&Member> {
     status.members.iter().filter(|member| member.voter).collect()
 }
 
-/// Does this while it watches who says that it leads.
+/// Runs a future while watching which nodes claim to lead.
 ///
 /// # Errors
-/// If it fails, or if two machines led in one term.
+/// If the future fails, or if two machines led in one term.
 async fn one_leader_a_term<T>(
     site: &Site,
     test: impl Future<Output = anyhow::Result<T>>,
@@ -131,7 +130,7 @@ async fn one_leader_a_term<T>(
     }
 }
 
-/// Waits until the cluster has written down where the node of this machine is.
+/// Waits until the cluster has recorded the address of this machine's node.
 async fn is_known(site: &Site, machine: &Machine) -> anyhow::Result<()> {
     let is_it = |member: &Member| {
         member.client_endpoint == machine.endpoint()
@@ -144,19 +143,19 @@ async fn is_known(site: &Site, machine: &Machine) -> anyhow::Result<()> {
     .await
 }
 
-/// A client of these machines only, whatever it learns of others.
+/// A client that uses only these machines, even if it learns of others.
 fn client_of(site: &Site, numbers: &[u8]) -> Client {
     let endpoints = numbers.iter().map(|number| site.machine(*number).endpoint()).collect();
     site.client_with(|config| config.endpoints = endpoints)
 }
 
-/// Writes so many values, one after the other, and returns their keys: all are acknowledged.
+/// Writes `count` values in sequence, and returns their keys. All must be acknowledged.
 async fn write(client: &Client, what: &str, count: usize) -> anyhow::Result<Vec<String>> {
     let (keys, ended) = try_write(client, what, count).await;
     ended.map(|()| keys)
 }
 
-/// As [`write`] until one fails; also returns the keys of those that were acknowledged before.
+/// Like [`write`], but stops at the first failure, and also returns the keys acknowledged before it.
 async fn try_write(client: &Client, what: &str, count: usize) -> (Vec<String>, anyhow::Result<()>) {
     let mut keys = Vec::new();
     let ended = async {
@@ -173,7 +172,7 @@ async fn try_write(client: &Client, what: &str, count: usize) -> (Vec<String>, a
     (keys, ended)
 }
 
-/// Whether all acknowledged writes are there.
+/// Checks that all acknowledged writes exist.
 async fn all_there(client: &Client, keys: &[String]) -> anyhow::Result<()> {
     let state = client.state();
     let found = state.find_object_id(OBJECT.0, OBJECT.1).await;
@@ -186,8 +185,8 @@ async fn all_there(client: &Client, keys: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts a node that is to be turned away, and returns what it said: an error in three parts that
-/// names these things, with another exit code than 0.
+/// Starts a node that must be refused, and returns its error. The error must have three parts and mention `names`, and
+/// the exit code must be non-zero.
 async fn turned_away(machine: &Machine, args: &[&str], names: &[&str]) -> anyhow::Result<String> {
     machine.serve(args)?;
     let ended = machine.ends(HANG).await;

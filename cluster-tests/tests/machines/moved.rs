@@ -1,4 +1,4 @@
-//! Machines that come back at other addresses are found there.
+//! Machines that restart at other addresses are found there.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use holdfast_cluster_tests::{HANG, bound, report, wait_for};
 
 use super::{all_there, client_of, is_known, leader, peer_addr, start, status_of, steady, write};
 
-/// Addresses that no machine had before end in 10 more.
+/// A moved machine's address is this much higher, and was never used before.
 const MOVED_BY: u8 = 10;
 
 #[test]
@@ -36,7 +36,7 @@ fn a_node_at_a_new_address_is_in_use_at_once() -> anyhow::Result<()> {
         let after = status_of(lead).await?;
         ensure!(after.header.term == before.header.term, "the lead moved");
 
-        // It counts: with it alone the leader has a majority.
+        // Its vote counts: the leader has a majority with it alone.
         let other = site.machine(rest.into_iter().find(|n| *n != lead.number()).expect("one more"));
         other.kill();
         let keys = write(&client_of(site, &[lead.number(), moved.number()]), "after", 20).await?;
@@ -67,7 +67,7 @@ fn all_nodes_at_new_addresses_find_each_other_by_one() -> anyhow::Result<()> {
         );
         write(&client, "after", 20).await?;
 
-        // Once that is written down, none of them needs to be told again.
+        // Once the addresses are recorded, no node needs to be told again.
         for machine in site.machines() {
             is_known(site, machine).await?;
         }

@@ -1,8 +1,8 @@
-//! A data directory written by the first released program (commit ea948bb) opens, whole.
+//! A data directory written by the first released program (commit ea948bb) opens without loss.
 //!
-//! `cluster-tests/data/ea948bb.tar.gz` is such a directory, as a killed node left it, and
-//! `ea948bb.txt` what it holds. They are frozen, and each release gets its own files.
-//! With `UPDATE_GOLDENFILES=1`, a test records a missing archive with the released program.
+//! `cluster-tests/data/ea948bb.tar.gz` is such a directory, as a killed node left it, and `ea948bb.txt` lists its
+//! contents. These files are frozen, and each release gets its own. With `UPDATE_GOLDENFILES=1`, a test records a
+//! missing archive with the released program.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -21,11 +21,11 @@ use holdfast_proto::v1;
 
 use crate::raw::Raw;
 
-/// Where the node says that it is. Nobody listens there, so that clients stay where they are.
+/// The node's advertised address. Nothing listens there, so that clients keep their endpoint.
 const NOWHERE: &str = "127.0.0.1:1";
 /// Values and bodies above 128 KiB are files beside the database.
 const LARGE_BYTES: usize = 200 << 10;
-/// A session that lives through the time between the recording and the test.
+/// An idle time long enough for the session to survive from the recording to the test.
 const SESSION_IDLE: Duration = Duration::from_secs(24 * 60 * 60);
 /// The object that the recorded session writes to.
 const OBJECT: (&str, &str) = ("scheduler-1", "Scheduler");
@@ -39,7 +39,7 @@ async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
     }
     let dir = tempfile::tempdir()?;
     tar(&["-xzf", &archive.to_string_lossy(), "-C", &dir.path().to_string_lossy()])?;
-    // The directory was moved: it came here in an archive.
+    // The directory counts as moved, because it came from an archive.
     let node = Node::start(&holdfast()?, dir.path(), "--moved").await?;
     node.answers_again().await?;
     let (now, then) = (node.contents().await?, std::fs::read_to_string(&contents)?);
@@ -59,7 +59,7 @@ async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Both commands migrated the directory, so the release that wrote it could no longer start there.
+/// Regression: both commands migrated the directory, so the release that wrote it could no longer start on it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result<()> {
     let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
@@ -81,13 +81,13 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
-/// The released program, if its archive is to be recorded. An archive that exists is never replaced.
+/// The released program, if its archive needs recording. An existing archive is never replaced.
 pub(super) fn to_record(commit: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();
     if is_wanted { released(commit) } else { Ok(None) }
 }
 
-/// Fills a directory with the released program, and writes down what is in it.
+/// Fills a directory using the released program, and records its contents.
 async fn record(program: &Path, archive: &Path, contents: &Path) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut node = Node::start(program, dir.path(), "--form").await?;
@@ -142,7 +142,7 @@ impl Node {
         Raw::on(connect(&self.endpoint).await?).await
     }
 
-    /// Something of everything that a cluster keeps.
+    /// Stores some of every kind of data that a cluster keeps.
     pub(super) async fn fill(&self) -> anyhow::Result<()> {
         let client = self.client();
         let state = client.state();
@@ -178,15 +178,14 @@ impl Node {
         root.children.push(Arc::new(Object::new("Step", "make")));
         self.store().save(&root).await?;
 
-        // The last write of a session: its answer is kept until the session's next one.
+        // The answer to a session's last write is kept until its next write.
         raw.open_session(u64::try_from(SESSION_IDLE.as_millis())?).await?;
         ensure!(raw.create(object, "once", b"1").await?, "it is new");
         state.set(object, "session", raw.session.to_string()).await?;
         Ok(())
     }
 
-    /// The recorded session sends its last write again, and is told what it was told then: not that the
-    /// value is there already.
+    /// Resends the recorded session's last write. It must get the original answer, not "the value already exists".
     pub(super) async fn answers_again(&self) -> anyhow::Result<()> {
         let state = self.client().state();
         let object = state.find_object_id(OBJECT.0, OBJECT.1).await?.context("its object")?;
@@ -202,7 +201,7 @@ impl Node {
         ClusterStore::new(self.config())
     }
 
-    /// Everything that it holds, a line each.
+    /// Everything that the node holds, one item per line.
     pub(super) async fn contents(&self) -> anyhow::Result<String> {
         let client = self.client();
         let mut text = String::new();
@@ -216,7 +215,7 @@ impl Node {
                     Row::Value { object, name, bytes } => {
                         writeln!(text, "value {object} {name}: {}", short(&bytes))?;
                     }
-                    // Below, with who owns what.
+                    // These are listed below, with their ownership.
                     Row::Master { .. } | Row::ChangeSource { .. } => {}
                 }
             }
@@ -258,13 +257,13 @@ impl Node {
     }
 }
 
-/// Text that is long, compresses well, and is nowhere the same.
+/// A long text that compresses well but never repeats exactly.
 pub(super) fn lines(what: &str) -> Vec<u8> {
     let lines = (0..).flat_map(|number| format!("{what} {number}\n").into_bytes());
     lines.take(LARGE_BYTES).collect()
 }
 
-/// Bytes as they are, or their number and hash.
+/// The bytes themselves, or their length and hash.
 fn short(bytes: &[u8]) -> String {
     match bytes.len() {
         0..=64 => bytes.escape_ascii().to_string(),

@@ -1,7 +1,7 @@
-//! A directory that was put back to an earlier state counts for no majority.
+//! A directory that was rolled back does not count towards a majority.
 //!
-//! At ea948bb an older copy that was started with `--moved`, as the documentation advised for a
-//! restored disk, elected a node that had been away, and 200 of 200 acknowledged writes were lost.
+//! At ea948bb, an older copy was started with `--moved`, as the documentation advised for a restored disk. It elected a
+//! node that had been down, and 200 of 200 acknowledged writes were lost.
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{copy_dir, machines, scale};
@@ -20,12 +20,12 @@ fn an_older_copy_elects_nobody() -> anyhow::Result<()> {
         second.serve(&["--peer-addr", &second.peer_endpoint()])?;
 
         third.kill();
-        // With n3 away, each of these is on n1 and n2.
+        // With n3 down, each of these writes is on n1 and n2.
         let keys = write(&client_of(site, &[1, 2]), "new", scale(200, 20)).await?;
         second.stop().await?;
         std::fs::rename(&data, data.with_extension("newer"))?;
         std::fs::rename(&copy, &data)?;
-        // First, or the copy might catch up from n1.
+        // Kill n1 first, or the copy might catch up from it.
         first.kill();
         second.serve(&["--peer-addr", &second.peer_endpoint(), "--moved"])?;
         third.serve(&["--peer-addr", &third.peer_endpoint()])?;

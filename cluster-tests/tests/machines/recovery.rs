@@ -1,4 +1,4 @@
-//! The worst day: docs/backups.md is followed to the letter, and an old majority comes back. // N6
+//! Disaster recovery: docs/backups.md is followed exactly, and then an old majority comes back. // N6
 
 use anyhow::{bail, ensure};
 use holdfast_cluster_tests::machines::{self, Site};
@@ -9,9 +9,9 @@ use super::{all_there, client_of, leader, start, write};
 
 const PAGE: &str = "backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
-/// As three-machines.md leaves the shell. The first step of a recovery moves that file.
+/// The shell's state after three-machines.md. The first step of a recovery moves that file.
 const EXPORT: &str = "export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential\n";
-/// Root leaves no file of its own in the old directory or in the new one.
+/// Running as root leaves no root-owned file in the old or the new directory.
 const AS_ROOT: &str = "holdfast backup file --data-dir /var/lib/holdfast.old
 holdfast recover /var/lib/holdfast.old --again --into /var/lib/new/data
 if find /var/lib/holdfast.old /var/lib/new -user root | grep .; then exit 1; fi";
@@ -46,7 +46,7 @@ fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::R
         on_all(site, everywhere)?;
         let restore = &blocks_of(PAGE, "Restoring a backup", "sh")?[0];
         run(first, &format!("{EXPORT}{restore}rm -r /var/lib/holdfast/*"))?;
-        // The service could not open what root had restored.
+        // Regression: the service could not open what root had restored.
         let said = first.shell(&restore.replace("runuser -u holdfast -- ", ""))?;
         ensure!(said.success && said.text.contains("are valid again"), "{said:?}");
         run(first, start)?;
@@ -77,7 +77,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         let ended = survivor.holdfast(&["serve", "--data-dir", &old])?;
         ensure!(ended.stderr.contains("was recovered from it"), "{ended:?}");
 
-        // They were not dead after all, and have a leader before the new node is up.
+        // The others were not dead after all, and elect a leader before the new node is up.
         others().try_for_each(|machine| machine.serve(&[]))?;
         let client = site.client();
         write(&client, "in vain", 1).await?;
@@ -91,7 +91,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         // A second recovery would replace the first, and lose its writes.
         let again = survivor.holdfast(&["recover", &old])?;
         ensure!(again.stderr.contains("already been recovered"), "{again:?}");
-        // Their client changes over, although only one of its three endpoints answers.
+        // Their client switches to the new cluster, although only one of its three endpoints answers.
         let after = write(&client, "after", 1).await?;
         all_there(&client_of(site, &[survivor.number()]), &[keys, after].concat()).await
     })

@@ -1,5 +1,5 @@
-//! docs/three-machines.md says what is so: its commands and its unit file make a cluster, on machines with
-//! the addresses of the page.
+//! docs/three-machines.md is accurate: its commands and unit file create a cluster, on machines with the page's
+//! addresses.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -9,12 +9,12 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
 use holdfast_cluster_tests::{HANG, report, wait_for};
 
-/// Where the machines of the page are.
+/// The address of a machine in the page.
 const fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, number)
 }
 
-/// The admin's credential, where the page has it.
+/// The admin's credential, at the page's path.
 pub(super) const ADMIN: &str = "--credential /var/lib/holdfast/admin.credential";
 
 // A1 A2
@@ -86,7 +86,7 @@ fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result
         let members = first.shell("holdfast members")?.text;
         ensure!(members.contains("n1") && !members.contains("n2"), "{members}");
         run(first, "holdfast backup file\nkill $(cat pid)")?;
-        // The same holds for the clusters that continue it.
+        // The same holds for clusters restored or recovered from it.
         run(first, "holdfast restore file --data-dir restored")?;
         run(first, "flock n1/LOCK cp -a n1 old\nholdfast recover old --into recovered")?;
         for dir in ["n1", "restored", "recovered"] {
@@ -123,7 +123,7 @@ pub(super) async fn install(site: &Site) -> anyhow::Result<String> {
     join_others(site, site.machine(1)).await
 }
 
-/// Joins the services of all other machines to the node of this one; returns the command that checks them.
+/// Joins the services of all other machines to this machine's node. Returns the command that checks them.
 pub(super) async fn join_others(site: &Site, first: &Machine) -> anyhow::Result<String> {
     let (commands, check) = (blocks("As a service", "sh")?, format!("holdfast status {ADMIN}"));
     says(first, &check, "Healthy").await?;
@@ -134,7 +134,7 @@ pub(super) async fn join_others(site: &Site, first: &Machine) -> anyhow::Result<
     Ok(check)
 }
 
-/// Runs `join` on the new machine, with the line that `invite` prints on the admin's.
+/// Runs `join` on the new machine, with the join line that `invite` prints on the admin's machine.
 fn run_invited(admin: &Machine, invite: &str, new: &Machine, join: &str) -> anyhow::Result<()> {
     run(new, &join.replace("hfj1_…", &lines(admin, invite)?[0]))
 }
@@ -171,7 +171,7 @@ pub(super) fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the check of the page says that one more node can fail.
+/// Waits until the page's check says that one more node can fail.
 async fn healthy(machine: &Machine, check: &str) -> anyhow::Result<()> {
     says(machine, check, "One more node can fail").await
 }
@@ -189,7 +189,7 @@ pub(super) async fn says(machine: &Machine, command: &str, text: &str) -> anyhow
     ready.with_context(|| last)
 }
 
-/// The unit file of the second machine, which the page shows, as that of another one.
+/// Adapts the page's unit file, which is for the second machine, to another machine.
 fn unit_of(machine: &Machine, unit: &str) -> String {
     let (shown, own) = (address(2).to_string(), machine.address().to_string());
     unit.replace(&shown, "OTHER").replace(&own, &shown).replace("OTHER", &own)
@@ -200,7 +200,7 @@ fn blocks(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
     blocks_of("three-machines.md", heading, language)
 }
 
-/// The same of any page.
+/// The same for any page.
 pub(super) fn blocks_of(page: &str, heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
     let page = std::fs::read_to_string(page)?;

@@ -1,4 +1,4 @@
-//! From each released program to this one, node by node, and back as long as that is possible.
+//! Rolling upgrades from each release to this one, and rollbacks while they are still possible.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::named_locks::{enqueue, granted, lasting_lock};
 
-/// Where ea948bb says that it is for other nodes, if nobody tells it.
+/// The peer address that ea948bb advertises by default.
 const LOOPBACK: &str = "127.0.0.1:7481";
 
 // N7
@@ -33,7 +33,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         for number in 1..=3 {
             replace(site, number, &new).await.with_context(|| format!("machine {number}"))?;
             load.go_on().await?;
-            // Older nodes could not read such an entry, so it waits for the last of them.
+            // Older nodes could not read such an entry, so it is refused until the last of them is upgraded.
             let client = client_of(site, &[number]);
             if number < 3 {
                 let added = client.state().add(object, "sum", 1).await;
@@ -56,7 +56,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
             format!("{written} writes, 0 failed"),
         );
 
-        // There is no way back: the old program says it, and harms nobody.
+        // A rollback is no longer possible. The old program says so, and harms nothing.
         let keys = write(&client_of(site, &[1, 2, 3]), "upgraded", scale(100, 20)).await?;
         let third = site.machine(3);
         third.stop().await?;
@@ -66,7 +66,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         wait_for("the old program ends", HANG, ends).await?;
         let said = third.said()?;
         ensure!(said.contains("error[newer-format]"), "{said}");
-        // The directory is as it was: the new program goes on with it, and it counts.
+        // The directory is unchanged: the new program continues with it, and its vote counts.
         third.kill();
         third.install(&new);
         third.serve(&["--peer-addr", &third.peer_endpoint()])?;
@@ -98,7 +98,7 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 let is_new = version == env!("CARGO_PKG_VERSION");
                 ensure!(is_new == (machine.number() <= number), "{machine} runs {version}");
             }
-            // What the guide waits for, whichever release leads.
+            // The condition that the guide waits for, whichever release leads.
             let first = site.machine(1);
             let has_spare = async || {
                 let said = first.holdfast(&["status", "--endpoints", &first.endpoint()]).ok()?;
@@ -170,7 +170,7 @@ impl Queue {
         Ok(Queue { client, held, waiters })
     }
 
-    /// Passes the lock to the first waiter. Older nodes tell all waiters of that grant.
+    /// Passes the lock to the first waiter. Older nodes report that grant to all waiters.
     async fn move_up(&mut self) -> anyhow::Result<()> {
         let locks = self.client.locks();
         ensure!(self.held.is_live() && locks.release("job", self.held.grant().token).await?);
@@ -185,7 +185,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Weighted holders wait behind the holder and the waiter from before the upgrade, and then share the lock.
+    /// Weighted holders queue after the holder and the waiter from before the upgrade, and then share the lock.
     async fn end_with_weights(mut self) -> anyhow::Result<()> {
         let shared = lasting_lock(&self.client, "other").shared();
         wait_for("the level rises", HANG, async || shared.hold().await.ok()).await?;
@@ -200,7 +200,7 @@ impl Queue {
     }
 }
 
-/// Whichever node is asked first, and whichever leads.
+/// Checks that weights are refused, whichever node is asked first and whichever leads.
 async fn weights_are_refused(site: &Site) -> anyhow::Result<()> {
     for number in 1..=3 {
         let lock = lasting_lock(&client_of(site, &[number]), "weighted").capacity(5).weight(2);
@@ -211,7 +211,7 @@ async fn weights_are_refused(site: &Site) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An upgraded cluster says that it is open, and one command secures it.
+/// An upgraded cluster reports that it is not secured, and one command secures it.
 async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
     let (second, endpoint) = (site.machine(2), site.machine(2).endpoint());
     let is_ready = async || second.status().await.ok()?.ready.then_some(());
@@ -228,7 +228,7 @@ async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
     all_there(&Client::connect_with(config, credential), keys).await
 }
 
-/// Three nodes started in the most natural way, with data on the first one only.
+/// Starts three nodes in the most obvious way, which leaves the data only on the first.
 async fn false_quorum(site: &Site, old: &Path) -> anyhow::Result<Vec<String>> {
     site.machines().iter().for_each(|machine| machine.install(old));
     start(site, |_| Vec::new()).await?;
@@ -240,7 +240,7 @@ async fn false_quorum(site: &Site, old: &Path) -> anyhow::Result<Vec<String>> {
     Ok(keys)
 }
 
-/// Upgrades a cluster with a false quorum, in this order. Returns whether a log says what was wrong.
+/// Upgrades a cluster with a false quorum, in this order. Returns whether a log explains the problem.
 async fn mend(site: &Site, old: &Path, order: &[u8]) -> anyhow::Result<bool> {
     let keys = false_quorum(site, old).await?;
     one_leader_a_term(site, async {
@@ -262,7 +262,7 @@ async fn mend(site: &Site, old: &Path, order: &[u8]) -> anyhow::Result<bool> {
     Ok(said.iter().flat_map(|log| log.lines()).any(is_told))
 }
 
-/// Starts a node with what its unit file has said from the beginning.
+/// Starts a node with the original flags from its unit file.
 fn begin_again(site: &Site, machine: &Machine) -> anyhow::Result<()> {
     let first = site.machine(1).endpoint();
     let is_first = machine.number() == 1;
@@ -270,7 +270,7 @@ fn begin_again(site: &Site, machine: &Machine) -> anyhow::Result<()> {
     machine.serve(&args)
 }
 
-/// Ends the node of a machine and starts another release of it; returns when it has caught up.
+/// Stops a machine's node and starts another release. Returns when it has caught up.
 async fn replace(site: &Site, number: u8, program: &Path) -> anyhow::Result<()> {
     let machine = site.machine(number);
     let status = machine.stop().await?;

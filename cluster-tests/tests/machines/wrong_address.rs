@@ -1,5 +1,4 @@
-//! Nodes that are not where others look for them: what answers at a member's address counts only if
-//! it is that member.
+//! Nodes at the wrong address. An answer from a member's address counts only if it comes from that member.
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
@@ -38,7 +37,7 @@ fn a_newcomer_that_nobody_can_dial_never_votes() -> anyhow::Result<()> {
         let own = second.peer_endpoint();
         let join = ["--join", &first.endpoint(), "--peer-addr", &own, "--advertise-peer", &nowhere];
         second.serve(&join)?;
-        // It may end or wait, but it says why.
+        // It may exit or wait, but it must say why.
         wait_for("it is told why it does not belong yet", HANG, async || {
             second.said().ok()?.contains(&nowhere).then_some(())
         })
@@ -63,7 +62,7 @@ fn two_nodes_with_each_others_addresses_do_not_both_lead() -> anyhow::Result<()>
         let (one, two) = (site.machine(1).address(), site.machine(2).address());
         site.readdress(1, two)?;
         site.readdress(2, one)?;
-        // They may find each other or not. What is acknowledged is on both.
+        // They may or may not find each other, but every acknowledged write must be on both.
         one_leader_a_term(site, async {
             for number in [1, 2] {
                 again(site.machine(number), &[])?;
@@ -97,13 +96,13 @@ fn a_node_at_the_address_of_a_dead_member_has_one_vote() -> anyhow::Result<()> {
         site.readdress(3, dead.address())?;
         again(alive, &[])?;
         is_known(site, alive).await?;
-        // All that is written from now on is on these two.
+        // All further writes are on these two nodes.
         let more = write(&client_of(site, &[1]), "with-two", 20).await?;
         site.machine(1).kill();
         let alone = write(&impatient(site, &[3]), "alone", 1).await;
         ensure!(alone.is_err(), "one of three nodes acknowledged a write");
 
-        // The dead one comes back elsewhere.
+        // The dead node restarts at another address.
         site.readdress(2, address(12))?;
         dead.plug()?;
         again(dead, &["--join", &alive.endpoint()])?;
@@ -153,7 +152,7 @@ fn members_whose_addresses_all_lead_to_one_have_one_vote() -> anyhow::Result<()>
         .await?;
         let keys = write(&client_of(site, &[1, 2, 3]), "before", 20).await?;
 
-        // Two are gone, and their names lead to the third.
+        // Two nodes are gone, and their names resolve to the third.
         let [first, rest @ ..] = site.machines() else { unreachable!("three were made") };
         rest.iter().for_each(Machine::kill);
         names.iter().for_each(|name| name.aim(vec![first.peer_socket()]));
@@ -176,11 +175,11 @@ fn a_node_that_is_given_another_name_is_no_copy() -> anyhow::Result<()> {
     machines::test(3, async |site| {
         start(site, steady).await?;
         let third = site.machine(3);
-        // It forwards as long as it lives.
+        // The forwarder runs until it is dropped.
         let forwarder = site.forwarder(vec![third.peer_socket()]).await?;
         let name = forwarder.endpoint();
         third.stop().await?;
-        // It still listens where it did.
+        // It still listens at its old address.
         again(third, &["--advertise-peer", &name])?;
         wait_for("the cluster knows its new name", HANG, async || {
             if let Err(ended) = third.check() {
@@ -195,7 +194,7 @@ fn a_node_that_is_given_another_name_is_no_copy() -> anyhow::Result<()> {
     })
 }
 
-/// Starts the node of a machine again, at the address that the machine has now.
+/// Restarts a machine's node at the machine's current address.
 fn again(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
     let addresses = peer_addr(machine);
     let args: Vec<&str> =
@@ -203,12 +202,12 @@ fn again(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
     machine.serve(&args).context("start it again")
 }
 
-/// A client of these machines that soon gives up.
+/// A client of these machines with a short timeout.
 fn impatient(site: &Site, numbers: &[u8]) -> Client {
     client_of(site, numbers).with_timeout(REFUSED_FOR)
 }
 
-/// Waits until a node says that another one answered than it had called.
+/// Waits until a node reports that a different node answered than the one it called.
 async fn says_who_answered(site: &Site) -> anyhow::Result<()> {
     let says = |machine: &Machine| machine.said().is_ok_and(|said| said.contains(" answers at "));
     let any = async || site.machines().iter().any(says).then_some(());

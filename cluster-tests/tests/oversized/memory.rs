@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use holdfast_cluster_tests::Memory;
 
-/// The largest resident size of a process since some moment; see proc_pid_clear_refs(5).
+/// The peak resident size of a process since a reset. See proc_pid_clear_refs(5).
 pub(super) struct Peak {
     pid: u32,
     before: usize,
@@ -23,7 +23,7 @@ impl Peak {
     }
 }
 
-/// A group below the test's own, in either version of cgroups(7). Dropping it moves its process back.
+/// A cgroup below the test's own, in either version of cgroups(7). Dropping it moves its process back.
 pub(super) struct Cgroup {
     parent: PathBuf,
     dir: PathBuf,
@@ -31,7 +31,7 @@ pub(super) struct Cgroup {
 }
 
 impl Cgroup {
-    /// Needs root. In version 2, the test's group must pass the memory controller on.
+    /// Needs root. In version 2, the test's cgroup must delegate the memory controller.
     pub(super) fn limit(pid: u32, bytes: usize) -> anyhow::Result<Cgroup> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let group = |mark| own.lines().find_map(|line| Some(line.split_once(mark)?.1));

@@ -1,6 +1,6 @@
-//! The largest malformed request to every call is refused quickly, and costs a few times its size. // G9
+//! For every call, the largest malformed request is refused quickly, using only a few times its size in memory. // G9
 //!
-//! Regression: a `Commit` of 16 MiB of empty items cost 644 MiB and the leader's term, and refusals repeated
+//! Regression: a `Commit` with 16 MiB of empty items took 644 MiB and cost the leader its term. Refusals also quoted
 //! megabytes of the request.
 
 mod memory;
@@ -24,11 +24,11 @@ use wire::Wire;
 const MIB: usize = 1 << 20;
 const MEMORY_LIMIT_BYTES: usize = 256 * MIB;
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
-/// A request may cost so many times its size, and [`NOISE_BYTES`].
+/// A request may use this many times its size in memory, plus [`NOISE_BYTES`].
 const TIMES_MAX: usize = 6;
-/// What a node's memory may grow by for other reasons, such as code that runs for the first time.
+/// Allowance for unrelated memory growth, such as code that runs for the first time.
 const NOISE_BYTES: usize = 16 * MIB;
-/// A refusal may repeat two names.
+/// A refusal may quote two names.
 const REFUSAL_BYTES_MAX: usize = 4096;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,7 +45,7 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
     for call in &calls {
         let wire = if call.is_peer() { &peer } else { &client };
         for flaw in &call.flaws {
-            // Only lists need their full size to show what they cost.
+            // Only lists need their full size to show their cost.
             let small = if matches!(flaw, Flaw::Items { .. }) { 2 * MIB } else { 32 << 10 };
             let request = call.request(flaw, scale(call.bytes_max(), small));
             let what = format!("{} with {flaw}", call.path);
@@ -72,7 +72,7 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
     cluster.finish().await
 }
 
-/// The numbers, reasons and fields are those of the releases.
+/// The numbers, reasons and fields match those of earlier releases.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_list_is_refused_with_its_numbers_above_its_limit() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -164,7 +164,7 @@ async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<(
     let answer = wire.call("/holdfast.v1.Stm/Commit", vec![0; 16 * MIB]).await;
     refused(answer, Code::PermissionDenied, "FORBIDDEN", &[])?;
 
-    // Only a secured cluster has credentials, and so this list.
+    // This list exists only in a secured cluster, which has credentials.
     let admin =
         Wire::secured(&cluster.endpoint(0), &cluster.credential().context("secured")?).await?;
     let add = |namespaces| {
@@ -180,7 +180,7 @@ async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<(
     cluster.finish().await
 }
 
-/// The worst that the requests so far have cost.
+/// The highest costs of the requests so far.
 #[derive(Default)]
 struct Figures {
     times: Vec<Duration>,
@@ -207,7 +207,7 @@ impl Figures {
         ensure!(peak < MEMORY_LIMIT_BYTES, "{what}: the node took {peak} bytes");
         ensure!(growth < TIMES_MAX * bytes + NOISE_BYTES, "{what}: {bytes} bytes cost {growth}");
         match answer {
-            // A read of a name that nothing has is no error.
+            // Reading a name that does not exist is not an error.
             Ok(true) => ensure!(matches!(flaw, Flaw::Text { .. }), "{what}: it was carried out"),
             Ok(false) => {}
             Err(status) => {
@@ -237,7 +237,8 @@ async fn term(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(cluster.status(cluster.leader().await?).await?.header.term)
 }
 
-/// Checks that a list of `max` items passes, whatever else is wrong with its request, and that one more does not.
+/// Checks that a list of `max` items passes the limit, even if the request has other errors, and that one more item
+/// does not.
 async fn has_limit(
     wire: &Wire,
     call: &str,

@@ -1,4 +1,4 @@
-//! The calls of both ports, and malformed requests for them, from the definitions.
+//! The calls of both ports, and malformed requests for them, generated from the proto definitions.
 
 use std::fmt;
 
@@ -11,29 +11,29 @@ use prost_types::{DescriptorProto, FileDescriptorSet};
 
 use super::MIB;
 
-/// Room for the keys and lengths around the large part of a request, and for its small fields.
+/// Space for the keys and lengths around the large part of a request, and for its small fields.
 const AROUND_BYTES: usize = 64;
 
 /// One call.
 pub(super) struct Call {
     pub(super) path: String,
     is_unary: bool,
-    /// Numbers and flags of 1, and a session, so that a request gets past the first checks.
+    /// Sets numbers and flags to 1 and adds a session, so that a request passes the first checks.
     plausible: Vec<u8>,
     pub(super) flaws: Vec<Flaw>,
 }
 
-/// What fills a request.
+/// The malformed content that fills a request.
 pub(super) enum Flaw {
-    /// Unknown fields of two bytes, the last of which is cut off.
+    /// Unknown two-byte fields, the last of which is truncated.
     Truncated,
     /// Control characters in one field of text or bytes.
     Text { at: Vec<Step> },
-    /// The shortest items in one list.
+    /// Minimal items in one list.
     Items { at: Vec<Step>, kind: Item },
 }
 
-/// The name and number of a field on the way to a flaw.
+/// The name and number of a field on the path to a flaw.
 type Step = (String, u32);
 
 #[derive(Clone, Copy)]
@@ -106,7 +106,7 @@ impl Call {
     }
 }
 
-/// A `ForwardRequest` whose content is a commit of so many empty writes.
+/// A `ForwardRequest` that contains a commit of this many empty writes.
 pub(super) fn forwarded(writes: usize) -> anyhow::Result<(Flaw, Vec<u8>)> {
     let writes = vec![stm::Write::Delete { key: Default::default() }; writes];
     let command = stm::Command { namespace: "a".to_owned(), comparisons: Vec::new(), writes };
@@ -186,7 +186,7 @@ fn items(number: u32, kind: Item, room: usize) -> Vec<u8> {
     let Item::MapEntry = kind else {
         return delimited(number, &[]).repeat(room / (key_len(number) + 1));
     };
-    // Each has another key, of three ASCII characters.
+    // Each entry has a different key of three ASCII characters.
     let entry = delimited(number, &delimited(1, b"key"));
     let mut entries = entry.repeat(room / entry.len());
     for (nth, entry) in entries.chunks_mut(entry.len()).enumerate() {

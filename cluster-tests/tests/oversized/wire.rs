@@ -1,4 +1,4 @@
-//! Calls whose requests are any bytes.
+//! Makes calls with arbitrary bytes as the request.
 
 use anyhow::Context as _;
 use holdfast_client::Credential;
@@ -40,7 +40,7 @@ impl Wire {
         Ok(Wire { channel, metadata })
     }
 
-    /// Calls in the name of the member at this peer endpoint, whose requests are read.
+    /// Makes further calls as the member at this peer endpoint, so that the node reads the requests.
     pub(super) async fn in_name_of(mut self, endpoint: &str) -> anyhow::Result<Wire> {
         let (hello, target) = (Wire::plain(endpoint).await?.hello().await?, self.hello().await?);
         self.metadata.insert("holdfast-to-node", target.node_id.into());

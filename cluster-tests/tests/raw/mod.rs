@@ -1,4 +1,4 @@
-//! The generated clients of one node, without a library between: what is sent is what was meant.
+//! The generated gRPC clients for one node, without the client library, so that requests are sent exactly as written.
 #![expect(unreachable_pub, reason = "a module of test programs")]
 
 use std::collections::HashMap;
@@ -67,7 +67,7 @@ impl Raw {
         Ok(())
     }
 
-    /// One write after the other: each says that all before it were answered.
+    /// The context for the next sequential write, which reports all earlier writes as answered.
     pub fn context(&mut self) -> Option<v1::WriteContext> {
         self.seq += 1;
         let (session_id, seq) = (self.session, self.seq);
@@ -88,7 +88,7 @@ impl Raw {
         Ok(self.state.get_object_id(request).await?.into_inner().object_id)
     }
 
-    /// How many would create a value, told to one more who then leaves.
+    /// Returns how many callers are queued to create a value, by briefly joining the queue.
     pub async fn queue_to_create(&mut self, object_id: i64, name: &str) -> anyhow::Result<u64> {
         let (context, namespace, name) = (self.context(), self.namespace.clone(), name.to_owned());
         let request = v1::AskToCreateRequest {
@@ -242,7 +242,7 @@ impl Raw {
         Ok(self.stm.commit(request).await?.into_inner())
     }
 
-    /// Some variables at one revision.
+    /// Reads variables at one revision.
     pub async fn variables(&mut self, keys: &[&[u8]]) -> Answer<v1::GetVariablesResponse> {
         let (namespace, keys) = (self.namespace.clone(), keys.iter().map(|key| key.to_vec()));
         let keys = keys.collect();
@@ -257,7 +257,7 @@ impl Raw {
     }
 }
 
-/// Whether a node refused it for that reason, as definitely not applied, naming these fields.
+/// Checks that a node refused the call for this reason, as definitely not applied, with these fields.
 pub fn refused<T>(
     answer: Result<T, Status>,
     code: Code,

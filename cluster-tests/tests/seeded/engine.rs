@@ -1,7 +1,7 @@
-//! Runs containers on the machines of a site, one on each; the script `enter` isolates them.
+//! Runs one container on each machine of a site. The script `enter` isolates them.
 //!
-//! A container can write only to its volumes. It looks names up in its /etc/hosts alone, so a name
-//! resolves only after [`Engine::publish`]. Containers are numbered from 0.
+//! A container can write only to its volumes. It resolves names only through its /etc/hosts, so a name resolves only
+//! after [`Engine::publish`]. Containers are numbered from 0.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub(super) struct Engine<'a> {
     dir: TempDir,
 }
 
-/// How commands ended.
+/// The result of some commands.
 #[derive(Debug)]
 pub(super) struct Said {
     pub(super) code: Option<i32>,
@@ -98,7 +98,7 @@ impl<'a> Engine<'a> {
         })
     }
 
-    /// Waits until a container is not ready, and gives a reason with this text.
+    /// Waits until a container reports that it is not ready, with a reason that contains this text.
     pub(super) async fn waits(&self, node: usize, why: &str) -> anyhow::Result<()> {
         self.probe(node, &self.containers[node].readiness, 503, why).await
     }
@@ -134,7 +134,7 @@ impl<'a> Engine<'a> {
         Ok(said.out)
     }
 
-    /// Waits until all containers are ready and the voters of one healthy cluster; returns its id.
+    /// Waits until all containers are ready and are the voters of one healthy cluster. Returns its id.
     pub(super) async fn one_cluster(&self) -> anyhow::Result<String> {
         for node in self.all() {
             self.is_ready(node).await?;

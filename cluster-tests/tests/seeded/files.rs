@@ -7,7 +7,7 @@ const DOCKERFILE: &str = include_str!("../../../docs/deploy/Dockerfile");
 const COMPOSE: &str = include_str!("../../../docs/deploy/compose.yaml");
 const KUBERNETES: &str = include_str!("../../../docs/deploy/kubernetes.yaml");
 const PAGE: &str = include_str!("../../../docs/containers.md");
-/// The namespace of Kubernetes to which the file is applied.
+/// The Kubernetes namespace to which the file is applied.
 const NAMESPACE: &str = "ci";
 
 /// What an engine runs for one node.
@@ -24,7 +24,7 @@ pub(super) struct Container {
     /// The paths that its probes ask for.
     pub(super) liveness: String,
     pub(super) readiness: String,
-    /// Shell commands that make its new volumes below `$root`, from the files in `trust`.
+    /// Shell commands that create its new volumes below `$root`, from the files in `trust`.
     pub(super) mounts: String,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn compose() -> anyhow::Result<Vec<Container>> {
         let (tmp, mode) = tmpfs.split_once(":mode=").context("a tmpfs without a mode")?;
         let secret = text(&service["secrets"][0])?;
         let source = text(&file["secrets"][&secret]["file"])?;
-        // A new volume takes its owner and mode from the image, and a secret from the host.
+        // A new volume takes its owner and mode from the image. A secret takes them from the host.
         let install = DOCKERFILE.lines().find_map(|line| line.trim().strip_prefix("&& install "));
         let install = install.and_then(|line| line.strip_suffix(data)).context("the volume")?;
         container.mounts = format!(
@@ -62,7 +62,7 @@ pub(super) fn compose() -> anyhow::Result<Vec<Container>> {
 pub(super) fn kubernetes() -> anyhow::Result<Vec<Container>> {
     let (service, set) = (object("Service")?, object("StatefulSet")?);
     let (pod, domain) = (&set["spec"]["template"], text(&set["spec"]["serviceName"])?);
-    // Only then do all pods start, and get names, before any of them is ready.
+    // Only with this policy do all pods start, and get names, before any of them is ready.
     ensure!(set["spec"]["podManagementPolicy"] == "Parallel");
     ensure!(service["metadata"]["name"] == domain && service["spec"]["clusterIP"] == "None");
     ensure!(service["spec"]["publishNotReadyAddresses"] == true);
@@ -104,7 +104,7 @@ pub(super) fn block(heading: &str) -> anyhow::Result<&'static str> {
     Ok(block.split_once("```").context("no end of the block")?.0)
 }
 
-/// What the image gives a container, with the arguments under `key`.
+/// A container with the image's defaults, and with the arguments under `key`.
 fn image(container: &Value, key: &str) -> anyhow::Result<Container> {
     let instruction = |name: &str| {
         let found = DOCKERFILE.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

@@ -67,7 +67,7 @@ fn two_inits_and_an_unreachable_node_never_make_a_second_cluster() -> anyhow::Re
                 let id = engine.one_cluster().await?;
                 ensure!(one.0 == id && other.0 == id && (one.1 || other.1), "{one:?} {other:?}");
 
-                // A majority is empty, and cannot see the last node of the cluster.
+                // A majority of nodes has empty disks, and cannot reach the cluster's last node.
                 engine.machine(away).unplug()?;
                 start_empty(&engine, &[first, second]).await?;
                 inits_fail(&engine, [first, second], away).await?;
@@ -90,7 +90,7 @@ async fn start_empty(engine: &Engine<'_>, nodes: &[usize]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Runs `init` at two nodes at once. Both must time out, and name the node that is away.
+/// Runs `init` on two nodes at once. Both must time out, and name the unreachable node.
 async fn inits_fail(engine: &Engine<'_>, nodes: [usize; 2], away: usize) -> anyhow::Result<()> {
     let names_it =
         |said: &Said| said.code == Some(4) && said.error.contains(&engine.containers[away].name);
@@ -109,7 +109,7 @@ async fn inits_fail(engine: &Engine<'_>, nodes: [usize; 2], away: usize) -> anyh
     }
 }
 
-/// Checks that these nodes belong to no cluster for this long.
+/// Checks that these nodes stay outside any cluster for this long.
 async fn keep_waiting(engine: &Engine<'_>, nodes: &[usize], time: Duration) -> anyhow::Result<()> {
     const WHY: &str = "waiting to join a cluster";
     for node in nodes {

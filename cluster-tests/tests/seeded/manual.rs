@@ -7,7 +7,7 @@ use holdfast_cluster_tests::{is_full, scale};
 use super::engine::Engine;
 use super::files::{Container, block, compose, kubernetes};
 
-/// Reads with the credential that the page has made for a client.
+/// Reads with the client credential that the page has created.
 const GET: &str = "inside holdfast state get demo greeting --credential - <ci.credential";
 
 // A6
@@ -56,7 +56,7 @@ async fn lose_a_volume(engine: &Engine<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A rolling update: each new pod has a new address, and the next one stops once it is ready.
+/// A rolling update: each new pod has a new address, and the next pod stops once that one is ready.
 async fn restart_at_new_addresses(site: &Site, engine: &Engine<'_>) -> anyhow::Result<()> {
     engine.succeed(0, block("Upgrading")?).await?;
     for node in engine.all().rev() {

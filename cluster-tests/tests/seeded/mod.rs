@@ -1,4 +1,4 @@
-//! The compose file and the StatefulSet in docs/deploy make one cluster after `init`, and never a second one.
+//! The compose file and the StatefulSet in docs/deploy form one cluster after `init`, and never a second one.
 
 mod engine;
 mod files;

@@ -1,5 +1,5 @@
-//! In each situation of the table in `docs/monitoring.md`, `status`, `/readyz`, the alerts, the log and `doctor` say
-//! what the table says. One cluster and one Prometheus go through all of them. // N11
+//! In each situation in the table of `docs/monitoring.md`, `status`, `/readyz`, the alerts, the log and `doctor` match
+//! the table. One cluster and one Prometheus go through all situations. // N11
 
 mod narrows;
 mod table;
@@ -16,19 +16,19 @@ use holdfast_cluster_tests::{
 use narrows::Narrows;
 use table::{Cell, Row};
 
-/// The pause between two looks, each of which starts a process.
+/// The pause between polls, each of which starts a process.
 const LOOK_EVERY: Duration = millis(500);
-/// Words of the log lines about a trouble.
+/// Words that identify a log line about a problem.
 const TROUBLES: [&str; 2] = [" lost ", " cannot reach "];
 
-/// The cluster, its observer, and the rows that are still to be seen.
+/// The cluster, its observer, and the rows still to be tested.
 struct Stage {
     cluster: Cluster,
     prometheus: Prometheus,
     rows: Vec<Row>,
     /// The alerts that the table names. Others may fire on a busy machine.
     alerts: BTreeSet<String>,
-    /// Where the log of n1 ended when the present situation began.
+    /// The length of n1's log when the current situation began.
     log_begin: usize,
 }
 
@@ -119,7 +119,7 @@ impl Stage {
         Ok(Stage { cluster, prometheus, rows, alerts, log_begin: 0 })
     }
 
-    /// Waits until the cluster is healthy under this leader, and the log of n1 has closed each trouble.
+    /// Waits until the cluster is healthy under this leader, and n1 has logged the end of each problem.
     async fn begin(&mut self, leader: u64) -> anyhow::Result<()> {
         let cluster = &self.cluster;
         until("the cluster is healthy again", async || {
@@ -136,7 +136,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Waits until all surfaces say at once what a row says.
+    /// Waits until all outputs match a row at the same time.
     async fn expect(&mut self, name: &str, endpoints: &str) -> anyhow::Result<()> {
         let index = self.rows.iter().position(|row| row.name == name);
         let row = self.rows.remove(index.with_context(|| format!("no row {name}"))?);
@@ -162,7 +162,7 @@ impl Stage {
 
     fn check_log(&self, cell: &Cell) -> anyhow::Result<()> {
         let log = self.cluster.log(0)?.split_off(self.log_begin);
-        // A starved node can be lost at any time.
+        // In an untimed run, a starved node may be reported as lost at any time.
         let must_be_quiet = cell.texts().is_empty() && is_timed();
         ensure!(!(must_be_quiet && TROUBLES.iter().any(|word| log.contains(word))), "{log}");
         cell.check(&log)
@@ -190,7 +190,7 @@ impl Stage {
     }
 }
 
-/// "HoldfastMemberSilent" of "HoldfastMemberSilent n3".
+/// Extracts "HoldfastMemberSilent" from "HoldfastMemberSilent n3".
 fn name_of(alert: &str) -> &str {
     alert.split(' ').next().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! A way to a node that carries heartbeats and reports, and holds a snapshot back.
+//! A proxy to a node that passes heartbeats and reports, but holds back a snapshot.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,17 +10,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// What a connection carries towards the node while the way is narrow.
+/// How many bytes a connection may send to the node while the proxy is narrow.
 pub(super) const BYTES_MAX: u64 = 256 << 10;
 
-/// Dropping it closes the way.
+/// The proxy. Dropping it closes its connections.
 pub(super) struct Narrows {
     is_narrow: watch::Sender<bool>,
     _task: JoinSet<()>,
 }
 
 impl Narrows {
-    /// Leads the connections to a stopped node through here. Its advertised address stays the same.
+    /// Routes connections to a stopped node through the proxy. Its advertised address stays the same.
     pub(super) async fn before(cluster: &Cluster, node: u64) -> anyhow::Result<Narrows> {
         let network = cluster.network();
         let route = network.routes().into_iter().find(|route| route.node == node);
@@ -45,7 +45,7 @@ impl Narrows {
     }
 }
 
-/// Carries a connection until either end closes it.
+/// Relays a connection until either end closes it.
 async fn carry(
     mut near: TcpStream,
     target: SocketAddr,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail, ensure};
 
-/// One situation, and what each surface says in it.
+/// One situation, and what each output shows in it.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) name: String,
@@ -43,7 +43,7 @@ impl Cell {
         self.0.split('`').skip(1).step_by(2).map(str::to_owned).collect()
     }
 
-    /// The number behind "exit".
+    /// The number after "exit".
     pub(super) fn exit(&self) -> Option<i32> {
         self.0.split_once("exit ")?.1.get(..1)?.parse().ok()
     }

@@ -1,5 +1,5 @@
-//! Who gets in whose way: nobody with other variables, nobody who only reads with `Writes::Changed`, and at
-//! each isolation level those whom that level says. // T1 T2 T3 T4
+//! Which transactions conflict. Those on different variables never do, nor do readers with `Writes::Changed`. Otherwise
+//! the isolation level decides. // T1 T2 T3 T4
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
 }
 
-/// The variables, with the default budget as a bound: no commit here is expected to be busy.
+/// The variable store, with the default budget as a time bound. No commit here is expected to be busy.
 fn stm(client: &Client) -> Store {
     client.stm().with_budget(bound(millis(250)))
 }
@@ -53,7 +53,7 @@ async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
     let cluster = start().await?;
     let (store, other) = (stm(&cluster.client()), stm(&cluster.client()));
 
-    // A variable that is not there reads as version 0, and reading it writes nothing.
+    // An absent variable reads as version 0, and reading it writes nothing.
     let before = cluster.status(0).await?.header.revision;
     let mut x = store.usevar(&key("x")).await?;
     ensure!((x.version(), x.mod_revision(), x.content()) == (0, 0, None), "{x:?}");
@@ -62,11 +62,11 @@ async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
     x.set(&1)?;
     let first = x.commit().await?;
     ensure!((x.version(), x.mod_revision()) == (1, first), "{x:?}");
-    // The same value once more is another version.
+    // Writing the same value again creates a new version.
     let second = x.commit().await?;
     ensure!((x.version(), x.mod_revision()) == (2, second) && second > first, "{x:?}");
 
-    // Somebody else writes: the copy is out of date, and is told what there is.
+    // Another client writes. The copy is now stale, and the conflict reports the current value.
     let mut theirs = other.usevar(&key("x")).await?;
     theirs.set(&"theirs")?;
     let third = other.set(&mut theirs).await?;
@@ -80,10 +80,10 @@ async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
     );
     let content = found.content.as_ref().context("it carries what there is")?;
     ensure!(content.parse::<String>()? == "theirs", "{content:?}");
-    // The copy stays as it was, and stays out of date.
+    // The copy is unchanged, and stays stale.
     ensure!(x.version() == 2 && x.get::<i64>()? == Some(3), "{x:?}");
 
-    // Deleted and created again, a variable has the same version and is not the same.
+    // A variable that is deleted and recreated has the same version, but still counts as changed.
     let mut gone = store.usevar(&key("x")).await?;
     let stale = [store.usevar(&key("x")).await?, store.usevar(&key("x")).await?];
     gone.clear();
@@ -109,7 +109,7 @@ fn conflict(committed: Result<u64, CommitError>) -> anyhow::Result<holdfast_clie
     }
 }
 
-// T2: all or none, and one snapshot.
+// T2: writes are atomic, and reads are from one snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn collections_are_written_whole() -> anyhow::Result<()> {
     let cluster = start().await?;
@@ -126,14 +126,14 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     ensure!(lost.total == 3 && lost.variables.len() == 3, "{lost:?}");
     ensure!(lost.to_string().contains("'a', 'b', 'c'"), "{lost}");
 
-    // One member that others have written spoils it for all.
+    // A conflict on one member fails the whole commit.
     put(&store, "b", 2).await?;
     one.iter_mut().try_for_each(|member| member.set(&3))?;
     let lost = conflict(one.commit().await)?;
     ensure!(lost.total == 1 && lost.variables[0].key == key("b"), "{lost:?}");
     ensure!(value(&store, "a").await? == Some(1) && value(&store, "c").await? == Some(1));
 
-    // With `Writes::All` each version rises, with `Writes::Changed` that of what has changed.
+    // With `Writes::All` every version rises. With `Writes::Changed`, only those of changed variables do.
     let mut all = store.using(keys()).await?;
     all.get_mut(&key("a")).context("a member")?.set(&7)?;
     let mut changed = store.with_writes(Writes::Changed).using(keys()).await?;
@@ -146,7 +146,7 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     changed.commit().await?;
     ensure!(changed.iter().map(|m| m.version()).eq([3, 3, 2]), "{changed:?}");
 
-    // T4 T5: all of it, and part of it, at one revision.
+    // T4 T5: full and partial listings are each at one revision.
     let dump = store.dump().await?;
     ensure!(
         dump.variables.len() == 3
@@ -158,7 +158,7 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T3: different variables, no conflict; a common one that is only read, none with `Writes::Changed`.
+// T3: different variables never conflict. With `Writes::Changed`, neither does a shared variable that is only read.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     let rounds: u64 = scale(1_000, 15);
@@ -193,7 +193,7 @@ async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     futures::future::try_join_all(readers).await?;
     ensure!(store.usevar(&key("common")).await?.version() == 1, "nobody wrote it");
 
-    // The same of transactions: none of them runs twice.
+    // The same holds for transactions: none of them runs twice.
     let options = TransactOptions { writes: Writes::Changed, ..TransactOptions::default() };
     let transactions = clients.iter().enumerate().map(|(n, store)| async move {
         let (own, common) = (key(&format!("transaction-{n}")), key("common"));
@@ -224,7 +224,7 @@ async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Commits, however busy the machine is; but never over a conflict.
+/// Commits, retrying however busy the machine is. A conflict still fails.
 async fn certainly(value: &mut Value) -> anyhow::Result<()> {
     while let Err(error) = value.commit().await {
         ensure!(is_passing(&error), "{error}");
@@ -236,8 +236,8 @@ fn is_passing(error: &CommitError) -> bool {
     matches!(error, CommitError::BusyRetry { .. } | CommitError::CommitUncertain { .. })
 }
 
-/// Two transactions of two clients at one level, both of which read before either writes: each reads `reads`,
-/// and writes the sum plus one to the variable `writes[n]`. Returns in how many runs each.
+/// Races two transactions of two clients at one isolation level, so that both read before either writes. Each reads
+/// `reads`, and writes the sum plus one to `writes[n]`. Returns the number of runs.
 async fn race(
     clients: &[Client; 2],
     isolation: Isolation,
@@ -278,7 +278,7 @@ async fn race(
 #[tokio::test(flavor = "multi_thread")]
 async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
     let cluster = start().await?;
-    // Two clients of their own: those of one process would go one after the other.
+    // Use two separate clients, because transactions of one client would be serialised locally.
     let clients = [cluster.client_on(0), cluster.client_on(1)];
     let store = stm(&cluster.client());
     for isolation in ISOLATIONS {
@@ -290,7 +290,7 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
         let expected = if is_compared { 2 } else { 1 };
         ensure!(value(&store, "x").await? == Some(expected), "{isolation:?}: lost update");
 
-        // Write skew: both read x and y, and write one of them each.
+        // Write skew: both read x and y, and each writes one of them.
         put(&store, "x", 0).await?;
         put(&store, "y", 0).await?;
         race(&clients, isolation, &["x", "y"], ["x", "y"]).await?;
@@ -298,11 +298,12 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
         let in_order = [(Some(1), Some(2)), (Some(2), Some(1))].contains(&written);
         ensure!(in_order == is_compared, "{isolation:?}: write skew, {written:?}");
 
-        // Blind writes: nothing is read; only a snapshot's writes are compared.
+        // Blind writes: nothing is read, and only the snapshot level compares written variables.
         let runs = race(&clients, isolation, &[], ["z", "z"]).await?;
         ensure!(is_snapshot || runs == 2, "{isolation:?}: {runs} runs of blind writes");
         ensure!(value(&store, "z").await? == Some(1), "{isolation:?}");
-        // Whether those two conflict depends on timing. But only a write that is compared can be left out as unchanged.
+        // Whether those two conflict depends on timing. So check it another way: only a compared write can be skipped
+        // as unchanged.
         let before = store.usevar(&key("z")).await?.version();
         let options = TransactOptions { isolation, writes: Writes::Changed, timeout: None };
         let blind =
@@ -317,7 +318,7 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: at the serializable levels no run ever sees what was never there at one time.
+// T4: at the serializable levels, no run ever sees values from different revisions.
 #[tokio::test(flavor = "multi_thread")]
 async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
     let cluster = start().await?;
@@ -337,7 +338,7 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
                 async move {
                     let x = transaction.get::<i64>(&key("x")).await?.unwrap_or(0);
                     if is_first {
-                        // Between the reads, both are written by others.
+                        // Another client writes both variables between the reads.
                         let mut pair =
                             store.using([key("x"), key("y")]).await.map_err(Interrupt::Read)?;
                         pair.iter_mut().try_for_each(|member| member.set(&1))?;
@@ -360,7 +361,7 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: what a run reads may be more than one answer holds; it is of one revision all the same.
+// T4: a run's reads are from one revision, even if they do not fit into one response.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     const LARGE: usize = 9;
@@ -383,14 +384,14 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
             let mut sum = 0;
             for n in 0..LARGE {
                 if run == 1 && n == LARGE - 1 {
-                    // It was not so when the others were read, but they are still what they were.
+                    // This variable changes after the others were read, but those are still current.
                     write(n, 1).commit().await.expect("nobody else writes");
                 }
                 let content = transaction.get_content(&large(n)).await?;
                 sum += content.map_or(0, |content| u64::from(content.bytes()[0]));
             }
             if run == 1 {
-                // The run was of one revision, and is in vain.
+                // The run's reads were consistent, but this write makes its commit fail.
                 write(0, 1).commit().await.expect("nobody else writes");
             }
             transaction.put(&key("sum"), &sum)?;
@@ -402,7 +403,7 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: many transactions of one program that touch one variable go one after the other, and do not fight.
+// T4: transactions of one program on one variable queue locally instead of conflicting.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let (tasks, rounds): (u64, u64) = (timed(16, 4), scale(100, timed(20, 5)));
@@ -462,7 +463,7 @@ async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
     });
     let giving = async {
         has_read.notified().await;
-        // What it has not read does not wake it; and it waits for longer than a commit may take.
+        // Changes to variables that it has not read do not wake it. It also waits longer than a commit's timeout.
         for n in 0..5 {
             tokio::time::sleep(millis(100)).await;
             put(&store, "other", n).await?;
@@ -477,7 +478,7 @@ async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
     ensure!(taken? == 7 && runs == 2, "{runs} runs");
     ensure!(value(&store, "box").await?.is_none(), "it was taken");
 
-    // The read must fit into it.
+    // The timeout must be long enough for the read.
     let timeout = Some(lasting(millis(200)));
     let options = TransactOptions { timeout, ..TransactOptions::default() };
     let in_vain = store.transact_with(options, |transaction| async move {

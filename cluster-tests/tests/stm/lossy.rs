@@ -1,8 +1,8 @@
-//! Commits through a network that loses one request in ten and one reply in ten, and is gone now and then: a
-//! variable's version is exactly the number of commits that were said to have succeeded. // T2 T3 G5
+//! Commits over a network that loses one request and one reply in ten, and occasionally fails completely. A variable's
+//! version must equal the number of commits reported as successful. // T2 T3 G5
 //!
-//! So a commit that was said to be busy was not applied, one that was uncertain and was committed again was
-//! applied once, and no conflict was one with oneself.
+//! This shows that a busy commit was not applied, that a retried uncertain commit was applied once, and that no commit
+//! conflicted with itself.
 
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ use tokio::sync::watch;
 
 use super::lossy_calls::LossyCalls;
 
-/// One in so many commits is of the variable that all clients write.
+/// One commit in this many writes the variable that all clients share.
 const SHARED_IN: usize = 4;
-/// All connections break now and then for so long: longer than the budget of a commit.
+/// How long all connections are occasionally cut. This is longer than a commit's budget.
 const CUT_FOR: Duration = millis(400);
-/// Longest pause of a client before its next commit, so that some begin while nobody can be reached.
+/// A client's longest pause between commits, so that some commits begin during a cut.
 const PAUSE_MAX: Duration = millis(20);
-/// The limit against hangs at full scale.
+/// Timeout at full scale.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
-/// What became of one client's commits.
+/// The outcomes of one client's commits.
 #[derive(Debug, Default, Clone, Copy)]
 struct Told {
     own: u64,
@@ -72,7 +72,7 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
             .map(LossyCalls::lost)
             .fold((0, 0), |all, lost| (all.0 + lost.0, all.1 + lost.1))
     };
-    // Nothing is proved until each kind of trouble has happened. A client that has ended has an error to tell.
+    // The test proves nothing until each kind of fault has occurred. A client that has ended has an error to report.
     let happened = wait_for("every kind of trouble happens", scale(RUN_MAX, HANG), || {
         let sum = so_far.iter().fold(Told::default(), |sum, told| sum.plus(*told.borrow()));
         let (requests, replies) = lost();
@@ -121,7 +121,7 @@ async fn cut_now_and_then(
     proxies: Vec<Proxy>,
     mut is_over: watch::Receiver<bool>,
 ) -> anyhow::Result<u32> {
-    // A starved client needs most of the shorter time to connect again.
+    // A starved client would need most of the shorter interval to reconnect.
     let every = millis(timed(600, 1500));
     for cuts in 0.. {
         let over = is_over.wait_for(|over| *over);
@@ -147,7 +147,7 @@ fn shared_key() -> anyhow::Result<Key> {
     Ok(Key::new("shared")?)
 }
 
-/// Commits until it is enough, and tells after each commit what has become of all so far.
+/// Commits until enough are done, and publishes the outcomes so far after each commit.
 async fn commit_often(
     client: Client,
     number: usize,
@@ -167,7 +167,7 @@ async fn commit_often(
         own.set(&nth)?;
         while let Err(error) = own.commit().await {
             told.note(&error);
-            // Nobody else writes it: a conflict would be with a commit of our own that was applied.
+            // No other client writes this variable, so a conflict would be with this client's own applied commit.
             if matches!(error, CommitError::ConcurrentUpdate(_) | CommitError::Refused(_)) {
                 bail!("commit {nth}: {error}");
             }
@@ -198,7 +198,7 @@ async fn commit_shared(store: &Store, told: &mut Told) -> anyhow::Result<()> {
     }
 }
 
-/// A copy of a variable, however often it has to be asked for.
+/// Reads a copy of a variable, retrying until that succeeds.
 async fn take(store: &Store, key: &Key) -> anyhow::Result<Value> {
     loop {
         match store.usevar(key).await {

@@ -1,5 +1,4 @@
-//! A proxy of whole calls that loses some of them: the request before it arrives, or the reply on its way
-//! back. What is lost ends with an error at once, or never.
+//! A call-level proxy that loses some requests and some replies. A lost call either fails at once or hangs forever.
 
 use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn};
@@ -19,7 +18,7 @@ use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::transport::{Channel, Endpoint, Server};
 
-/// A proxy before one node. Dropping it breaks all its connections.
+/// A proxy in front of one node. Dropping it breaks all its connections.
 #[derive(Debug)]
 pub(crate) struct LossyCalls {
     address: String,
@@ -34,13 +33,13 @@ struct Losses {
     replies: AtomicUsize,
 }
 
-/// Of 100 requests, and of 100 replies, so many are lost.
+/// The percentage of requests, and of replies, that are lost.
 const LOST_PERCENT: u32 = 10;
-/// One in so many of these never ends; the others end at once.
+/// One lost call in this many hangs forever. The others fail at once.
 const ENDLESS_IN: u32 = 4;
 
 impl LossyCalls {
-    /// Starts one in front of `target` (`host:port`), for the services `Stm` and `Cluster`.
+    /// Starts a proxy in front of `target` (`host:port`), for the services `Stm` and `Cluster`.
     pub(crate) async fn start(target: &str) -> anyhow::Result<LossyCalls> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
@@ -71,7 +70,7 @@ impl Drop for LossyCalls {
     }
 }
 
-/// Carries the calls of one service.
+/// Relays the calls of one service.
 struct Relay<S> {
     channel: Channel,
     losses: Arc<Losses>,
@@ -126,7 +125,7 @@ impl<S: 'static> Service<http::Request<Body>> for Relay<S> {
     }
 }
 
-/// What a caller sees of a call that was lost: nothing, or that something on the way has failed.
+/// The result of a lost call: either no answer, or a transport error.
 async fn lost() -> http::Response<Body> {
     if rand::random_ratio(1, ENDLESS_IN) {
         pending::<()>().await;

@@ -1,5 +1,5 @@
-//! Transactions while the leader is killed again and again: money that clients move between accounts is
-//! neither lost nor made, no transfer is counted twice, and philosophers who need two forks each all eat.
+//! Transactions while the leader is killed repeatedly. Money moved between accounts is neither lost nor created, no
+//! transfer is counted twice, and all dining philosophers get to eat.
 //! // T2 T3 T4
 
 use std::future::Future;
@@ -21,17 +21,17 @@ const ACCOUNTS: usize = 10;
 const AT_FIRST: i64 = 1_000;
 const PHILOSOPHERS: usize = 5;
 const DOWN_FOR: Duration = millis(500);
-/// One transfer of each client, or one meal of each philosopher, every so often.
+/// The interval between a client's transfers, or a philosopher's meals.
 const PACE: Duration = millis(40);
 
-/// Transfers or meals of each client, at least: one transfer of each kind.
+/// Minimum number of transfers or meals per client: one transfer of each kind.
 const DONE_MIN: u64 = 4;
 
 fn account(number: usize) -> Key {
     Key::new(("account", number)).expect("a short key")
 }
 
-/// How many transfers a client has made: written with each of them.
+/// The variable that counts a client's transfers. Each transfer writes it.
 fn transfers(number: usize) -> Key {
     Key::new(("transfers", number)).expect("a short key")
 }
@@ -44,7 +44,7 @@ fn meals(number: usize) -> Key {
     Key::new(("meals", number)).expect("a short key")
 }
 
-/// A cluster whose leader is killed, and those who do something meanwhile.
+/// A cluster whose leader is killed, and the clients that run meanwhile.
 struct Trouble {
     cluster: Arc<Cluster>,
     chaos: Chaos,
@@ -98,7 +98,7 @@ impl Trouble {
     }
 }
 
-/// Snapshots and purges all the time, so that kills meet them, and nodes that come back need one.
+/// Snapshots and purges constantly, so that kills interrupt them and restarted nodes need a snapshot.
 fn options() -> Options {
     Options::electing().with_short_log(scale((300, 50), (50, 10)))
 }
@@ -151,8 +151,8 @@ async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Moves money until told to stop, at each isolation level that forbids lost updates, by transactions and by
-/// copies in turn; returns how many transfers were made, and in how many runs.
+/// Moves money until told to stop. It rotates through copies and transactions at each isolation level that forbids lost
+/// updates. Returns the number of transfers and of runs.
 async fn move_money(
     client: Client,
     number: usize,
@@ -196,7 +196,7 @@ async fn move_money(
     Ok((made, runs))
 }
 
-/// One transfer by copies; returns how often they were taken.
+/// Makes one transfer with copies, and returns how often the copies were read.
 async fn transfer_by_copies(
     store: &Store,
     number: usize,
@@ -206,7 +206,7 @@ async fn transfer_by_copies(
     for runs in 1.. {
         let keys = [account(from), account(to), transfers(number)];
         let mut copies = match store.using(keys).await {
-            // The budget for reaching a node is a time bound.
+            // The budget for reaching a node is a time bound, so it applies only to timed runs.
             Err(holdfast_client::Error::Unavailable { .. }) if !is_timed() => continue,
             copies => copies?,
         };
@@ -220,7 +220,7 @@ async fn transfer_by_copies(
             match copies.commit().await {
                 Ok(_) => return Ok(runs),
                 Err(CommitError::ConcurrentUpdate(_)) => break,
-                // Nothing was written, or committing again settles it.
+                // Either nothing was written, or committing again resolves the outcome.
                 Err(CommitError::BusyRetry { .. } | CommitError::CommitUncertain { .. }) => {}
                 Err(error @ CommitError::Refused(_)) => return Err(error.into()),
             }
@@ -247,7 +247,7 @@ async fn is_applied(
     }
 }
 
-// T4: nobody starves, nobody waits for ever, and no fork is in two hands.
+// T4: no philosopher starves or waits forever, and no fork is held twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn philosophers_all_eat() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, options()).await?);
@@ -280,7 +280,7 @@ async fn dine(client: Client, number: usize, Part { is_over, done }: Part) -> an
         let taken = store.transact_with(options, |transaction| async move {
             for fork in [fork(number), fork(number + 1)] {
                 if transaction.get::<usize>(&fork).await?.is_some() {
-                    // Until a neighbour has put one back.
+                    // Wait until a neighbour has put a fork back.
                     return Err(transaction.retry());
                 }
                 transaction.put(&fork, &number)?;
@@ -295,7 +295,7 @@ async fn dine(client: Client, number: usize, Part { is_over, done }: Part) -> an
             store.transact_with(options, |transaction| async move {
                 for fork in [fork(number), fork(number + 1)] {
                     let holder = transaction.get::<usize>(&fork).await?;
-                    // A panic fails the test; an error would be tried again.
+                    // Panic to fail the test, because an error would be retried.
                     assert_eq!(holder, Some(number), "a fork is in two hands");
                     transaction.delete(&fork);
                 }

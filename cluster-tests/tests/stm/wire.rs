@@ -1,5 +1,5 @@
-//! The service `Stm` as it is on the wire: what commits compare and write, their limits and one beyond,
-//! and what a reader sees. // T1, T2, T3, T5, G4, G9
+//! The `Stm` service on the wire: what commits compare and write, behaviour at and beyond their limits, and what a
+//! reader sees. // T1, T2, T3, T5, G4, G9
 //!
 //! The calls are made with the generated client, on the leader and on a follower, which forwards.
 
@@ -18,10 +18,10 @@ use crate::metrics::Exposition;
 use crate::raw::{Raw, refused};
 
 const MIB: usize = 1 << 20;
-/// When a reader that stopped has been cut off.
+/// A reader that stops is cut off within this time.
 const CUT_OFF_MAX: Duration = Duration::from_secs(12);
 
-/// That a variable has a version, and was written by a revision.
+/// A comparison of a variable's version and modification revision.
 fn is(key: &[u8], version: u64, mod_revision: u64) -> v1::Comparison {
     v1::Comparison { key: key.to_vec(), version, mod_revision: Some(mod_revision) }
 }
@@ -43,7 +43,7 @@ fn revision(header: Option<&v1::ResponseHeader>) -> anyhow::Result<u64> {
     Ok(header.context("every response has a header")?.revision)
 }
 
-/// The revision of a commit that was carried out.
+/// The revision of an applied commit.
 fn committed(response: &v1::CommitResponse) -> anyhow::Result<u64> {
     ensure!(response.committed && response.conflicts.is_empty(), "{response:?}");
     ensure!(response.conflicts_total == 0, "{response:?}");
@@ -83,15 +83,15 @@ async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Eight values, which with their keys take so many bytes.
+/// Eight values that take `bytes` bytes including their keys.
 fn eight_values(bytes: usize) -> Vec<v1::VariableWrite> {
     let last = bytes - 7 * MIB - 8;
     let sizes = [MIB; 7].into_iter().chain([last]);
     (0..).zip(sizes).map(|(nth, bytes)| put(&[nth], vec![nth; bytes])).collect()
 }
 
-/// Eight MiB go through a follower to the leader, into the log and to all nodes; they come back in one
-/// read; and a node that was away catches up on them.
+/// Eight MiB go through a follower to the leader, into the log and to all nodes. They are returned by one read, and a
+/// node that was down catches up on them.
 // G9 T3
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Result<()> {
@@ -132,7 +132,7 @@ async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Resu
         ensure!(lost.conflicts.len() == 256 && lost.conflicts.iter().all(|one| one.has_value));
         let deleted = (0..KEYS).map(|key| delete(format!("k{key}").as_bytes())).collect();
         committed(&raw.commit(vec![], deleted).await?)?;
-        // The present values of a conflict go as far as 1 MiB.
+        // A conflict returns up to 1 MiB of current values.
         let lost = raw.commit(asked.iter().copied().map(absent).collect(), vec![]).await?;
         let has: Vec<bool> = lost.conflicts.iter().map(|conflict| conflict.has_value).collect();
         ensure!(has == [true, false, false, false, false, false, false, false], "{has:?}");
@@ -147,8 +147,8 @@ async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Resu
     cluster.finish().await
 }
 
-/// A commit that is sent again, on another node, under its number, finds what came of it the first time:
-/// also a conflict, when what it compares would hold by now.
+/// A commit that is resent to another node with the same seq gets its original outcome. That includes a conflict, even
+/// if its comparisons would now hold.
 // G4
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
@@ -168,13 +168,14 @@ async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
     }
     ensure!(raw.variables(&[b"count"]).await?.variables[0].version == 2, "one came twice");
 
-    // Only what goes through the log is remembered, as all that is sent again does.
+    // Only outcomes that go through the log are remembered, so mark this commit as resent.
     let context = again(&raw.context());
     let lost = raw.commit_in(context, vec![absent(b"count")], vec![put(b"count", "3")]).await?;
     ensure!(!lost.committed, "{lost:?}");
     let mut deleter = Raw::on_leader_and_follower(&cluster).await?.pop().context("two")?;
     committed(&deleter.commit(vec![], vec![delete(b"count")]).await?)?;
-    // A conflict is told as of its revision or later: later is when the follower has applied the delete, too.
+    // A conflict reports variables at its revision or later. Wait until the follower has applied the delete, to test
+    // the later case.
     ensure!(other.variables(&[b"count"]).await?.variables[0].version == 0, "it is deleted");
     let repeated =
         other.commit_in(context, vec![absent(b"count")], vec![put(b"count", "3")]).await?;
@@ -185,8 +186,8 @@ async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Whoever loses a race for a variable is told so without a log entry, also while the writes of others are
-/// on their way, as they always are to a variable that many want. Who wins pays for one.
+/// The loser of a race for a variable is told without a log entry. This holds even while other writes are in flight, as
+/// they always are for a contended variable. Only the winner costs an entry.
 // T2
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
@@ -234,8 +235,8 @@ async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A commit that is sent behind another one of its session, without waiting for its answer, takes effect
-/// behind it, although the state from which it could be answered at once says otherwise.
+/// A commit sent while an earlier one of its session is pending takes effect after that one. This holds even if the
+/// current state would give a different answer.
 // T2
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_of_one_session_that_overlap_keep_their_order() -> anyhow::Result<()> {
@@ -295,7 +296,7 @@ async fn list(
     Ok(raw.stm.list_variables(request).await?.into_inner())
 }
 
-/// All of a listing, and the revision that all of its responses name.
+/// Reads a whole listing, and the revision that all its responses share.
 async fn read(
     mut responses: Streaming<v1::ListVariablesResponse>,
 ) -> anyhow::Result<(Vec<v1::Variable>, u64)> {
@@ -312,7 +313,7 @@ async fn read(
     bail!("it ended without its last response")
 }
 
-/// Every commit moves a unit from one variable to another; whichever are listed together, the sum is the same.
+/// Every commit moves a unit from one variable to another, so every listing must have the same sum.
 // T5
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()> {
@@ -369,8 +370,7 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
     cluster.finish().await
 }
 
-/// More than all windows and buffers on the way hold: a listing that nobody reads ends, and says so to
-/// whoever comes back to it.
+/// A listing that exceeds all windows and buffers is ended if it is not read. A reader that comes back gets the reason.
 // G9
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
@@ -383,8 +383,8 @@ async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
     let (all, _) = read(list(&mut raw, b"").await?).await?;
     ensure!(all.len() == usize::from(VALUES), "{} variables to one that reads", all.len());
 
-    // It is cut off after ten seconds; what was on its way by then still comes, and then the reason. It
-    // shows only to one who reads again, which a node that is late must not take for reading in time.
+    // The listing is cut off after ten seconds. Data already in flight still arrives, followed by the reason. Only
+    // reading again reveals the cut, and a slow node could mistake that for a timely read, so retry with longer pauses.
     let mut silence = CUT_OFF_MAX;
     let (told, status) = loop {
         match stop_reading(&mut raw, silence).await? {
@@ -404,7 +404,8 @@ async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Opens a listing, leaves it lying, and then reads what comes: how many variables, and what ended it early.
+/// Opens a listing, leaves it unread, and then reads the rest. Returns the number of variables, and the error that
+/// ended it early.
 async fn stop_reading(raw: &mut Raw, silence: Duration) -> anyhow::Result<(usize, Option<Status>)> {
     let mut unread = list(raw, b"").await?;
     tokio::time::sleep(silence).await;

@@ -1,4 +1,4 @@
-//! A join line admits one node, in time, to the cluster that issued it. // A2 A4
+//! A join line admits one node, before it expires, to the cluster that issued it. // A2 A4
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
@@ -28,12 +28,12 @@ async fn used_expired_revoked_and_mistyped_lines_are_refused() -> anyhow::Result
     ended.refused(2, "bad-join-line", "mistyped")?;
     cluster.refused("members invite --ttl 3601s", 2, "bad-request", "ttl_ms")?;
 
-    // The node that used it may run it again.
+    // The node that used the line may use it again.
     cluster.kill(second);
     cluster.start_with_line(second, &used)?;
     cluster.settled().await?;
 
-    // But not after its removal, not even with its old key in a new directory.
+    // It may not after its removal, even with its old key in a new directory.
     cluster.succeed(&["members", "remove", "n2"])?;
     cluster.kill(second);
     let dir = cluster.data_dir(second);
@@ -79,7 +79,7 @@ async fn no_secret_is_sent_to_a_node_of_another_ca() -> anyhow::Result<()> {
 async fn a_node_that_was_away_learns_the_key_of_a_new_leader() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(3).await?;
     cluster.kill(2);
-    // So that the new node asks a follower first.
+    // Move leadership, so that the new node asks a follower first.
     cluster.succeed(&["members", "lead", "n2"])?;
     cluster.join()?;
     cluster.settled().await?;
@@ -119,7 +119,7 @@ async fn no_secret_is_in_logs_process_lists_errors_or_settings() -> anyhow::Resu
     let mut secrets: Vec<String> =
         tokens.iter().chain([&line]).map(|secret| secret[5..].to_owned()).collect();
     for index in 0..2 {
-        // Those lines are this test's record of what it started.
+        // Skip the lines in which the harness logs its own command lines.
         said.extend(cluster.log(index)?.lines().filter(|line| !line.starts_with("--- ")));
         for file in ["cmdline", "environ"] {
             said += &String::from_utf8_lossy(&std::fs::read(format!(

@@ -1,4 +1,4 @@
-//! Trust through a cluster's life: securing it, renewal, restore, recovery and wrong clocks. // A1 N6
+//! Trust throughout a cluster's life: securing, renewal, restore, recovery and wrong clocks. // A1 N6
 
 use std::process::Command;
 use std::time::UNIX_EPOCH;
@@ -80,7 +80,7 @@ async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
     cluster.written_everywhere().await?;
     cluster.use_credential(ci.path())?;
     let (dir, old) = (cluster.data_dir(0), cluster.dir().join("old"));
-    // A node may have applied what it has not written yet.
+    // Stop gracefully, because a node may have applied changes that it has not yet written.
     cluster.stop(0).await?;
     std::fs::rename(&dir, &old)?;
     let recover = ["recover", text(&old), "--into", text(&dir)];
@@ -154,7 +154,7 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
     for offset in [YEAR_S, -YEAR_S] {
         let line = cluster.invite(&[])?;
         set_for_new_processes(offset)?;
-        // First one node is wrong, and in the end all are.
+        // At first one node's clock is wrong, and finally all are.
         for index in cluster.running() {
             cluster.restart(index)?;
             cluster.settled().await?;

@@ -1,4 +1,4 @@
-//! A secured cluster lets nobody else in. // A1 A2 A3 A4 A5
+//! A secured cluster admits no unauthorised caller. // A1 A2 A3 A4 A5
 
 mod joining;
 mod life;

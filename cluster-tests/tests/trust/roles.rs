@@ -256,7 +256,7 @@ async fn a_node_that_is_behind_does_nothing_new_for_a_removed_admin() -> anyhow:
         ),
         wire.status("v1.State/ListObjects", ()),
         async {
-            // It is answered after the node has taken the two calls above.
+            // This call is answered after the node has received the two calls above.
             wire.status("v1.Cluster/Status", ()).await;
             cluster.heal();
         }

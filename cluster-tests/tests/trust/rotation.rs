@@ -1,4 +1,4 @@
-//! A credential is rotated under running programs, and its only namespace need not be named. // A3
+//! A credential can be rotated while programs use it, and its only namespace need not be named. // A3
 
 use std::path::Path;
 
@@ -34,7 +34,7 @@ async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
     let object = state.get_object_id("a", "A").await?;
     let writer = tokio::spawn(async move {
         while stopped.try_recv().is_err() {
-            // The large one is a call of its own, and the small one shares a stream.
+            // The large write is sent as a separate call, and the small one on the shared stream.
             for bytes in [1, 70_000] {
                 state.set(object, "key", vec![b'1'; bytes]).await?;
             }
@@ -93,7 +93,7 @@ async fn the_last_admin_is_rotated_and_renewed() -> anyhow::Result<()> {
     is_void(&cluster, &first).await?;
     cluster.refused("clients remove admin", 5, "refused", "last admin")?;
 
-    // A renewal ends every token, even with the new CA.
+    // A renewal invalidates every old token, even when it is used with the new CA.
     add(&cluster, "ci", &["--namespace", "jobs"])?;
     let dir = cluster.dir().join("renewed");
     cluster.succeed(&["trust", "renew", text(&dir)])?;

@@ -1,4 +1,4 @@
-//! Calls past the client library, with any certificate, token and metadata.
+//! Calls that bypass the client library, with any certificate, token and metadata.
 
 use anyhow::Context as _;
 use holdfast_client::Credential;
@@ -25,7 +25,7 @@ impl Wire {
         Ok(Wire { channel, metadata: Default::default() })
     }
 
-    /// With TLS, and with a certificate for `key` in the name of n1.
+    /// Connects with TLS, using a certificate for `key` in the name of n1.
     pub(super) async fn tls(
         cluster: &Cluster,
         endpoint: &str,
@@ -64,7 +64,7 @@ impl Wire {
         Ok(Wire { channel, metadata: Default::default() })
     }
 
-    /// To node `index`, with the token of a credential.
+    /// Connects to node `index`, with the token of a credential.
     pub(super) async fn of(
         cluster: &Cluster,
         index: usize,
@@ -105,7 +105,7 @@ impl Wire {
         Ok(self.open(method, message).await?.message().await?.unwrap_or_default())
     }
 
-    /// Its status.
+    /// The status of such a call.
     pub(super) async fn status(&self, method: &str, message: impl Message + 'static) -> Status {
         self.call::<()>(method, message).await.err().unwrap_or_else(|| Status::ok(""))
     }

@@ -1,4 +1,4 @@
-//! What passes, waits, comes late or ends, over real sockets.
+//! Tests of relaying, stalling, delaying and closing, over real sockets.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -22,10 +22,10 @@ use tokio::time::{Instant, timeout};
 
 use scale::{HANG, bound};
 
-/// For so long nothing is to come; what is wrongly let through comes within a fraction of it.
+/// How long to check that nothing arrives. Wrongly relayed bytes arrive much sooner.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// A node 2 that listens, behind a network.
+/// A listening node 2 behind a network.
 struct Fixture {
     network: Network,
     listener: TcpListener,
@@ -35,7 +35,7 @@ struct Fixture {
 async fn fixture() -> Fixture {
     let network = Network::start().unwrap();
     let listener = TcpListener::bind((host_of(2).unwrap(), 0)).await.unwrap();
-    // The same port on another address, as local clusters have it.
+    // The same port on another address, as in local clusters.
     let target = listener.local_addr().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], target.port()));
     network.open(Route { node: 2, listen, target }).unwrap();
@@ -49,7 +49,7 @@ impl Fixture {
         socket.connect(self.listen).await.unwrap()
     }
 
-    /// A connection from that node, and the other end of it.
+    /// Connects from `node`, and returns both ends of the connection.
     async fn pair(&self, node: u64) -> (TcpStream, TcpStream) {
         let near = self.dial(host_of(node).unwrap()).await;
         let (far, _) = timeout(HANG, self.listener.accept()).await.unwrap().unwrap();
@@ -145,11 +145,11 @@ async fn what_a_slow_node_is_sent_comes_late_and_all_of_it() {
     far.write_all(b"back").await.unwrap();
     arrives(&mut near, b"back").await;
     assert!(begin.elapsed() >= 2 * delay, "{:?}", begin.elapsed());
-    // Delayed is not throttled: many messages are on their way at once.
+    // A delay does not limit throughput: many messages are in flight at once.
     let begin = Instant::now();
     for _ in 0..20 {
         near.write_all(b"m").await.unwrap();
-        // Apart from each other, so that each is carried by itself.
+        // Space the messages out, so that each is relayed separately.
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     arrives(&mut far, &[b'm'; 20]).await;
@@ -190,7 +190,7 @@ async fn a_route_that_is_closed_takes_its_connections_and_rules_along() {
     arrives(&mut far, b"again").await;
 }
 
-/// Bytes of which no part is like the one before it.
+/// A byte pattern in which adjacent parts differ.
 fn pattern(length: usize) -> Vec<u8> {
     (0..=250).cycle().take(length).collect()
 }

@@ -14,7 +14,7 @@ pub(crate) struct LocalNameArgs {
     pub(crate) name: LocalName,
 }
 
-/// The name of a local cluster; a directory is called by it.
+/// The name of a local cluster, also used as a directory name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalName(String);
 
@@ -22,7 +22,7 @@ impl LocalName {
     /// Longest name, in bytes; a directory name must stay well below 255.
     const BYTES_MAX: usize = 64;
 
-    /// The name of the cluster that is meant when none is named.
+    /// The name of the default cluster.
     pub(crate) fn default_name() -> Self {
         Self("default".to_owned())
     }
@@ -32,7 +32,7 @@ impl LocalName {
         &self.0
     }
 
-    /// Whether this is the cluster that is meant when none is named.
+    /// Whether this is the default cluster.
     pub(crate) fn is_default(&self) -> bool {
         self.0 == "default"
     }

@@ -18,12 +18,12 @@ pub(crate) struct Places {
     pub(crate) name: LocalName,
     /// Holds the state file, the lock and the logs.
     pub(crate) state_dir: PathBuf,
-    /// Holds one data directory a node, unless `up` was told another place.
+    /// Holds one data directory per node, unless `up` was given another location.
     pub(crate) data_dir: PathBuf,
 }
 
 impl Places {
-    /// The places of the cluster of that name, from the environment.
+    /// Returns the locations of the named cluster, based on the environment.
     pub(crate) fn of(name: &LocalName) -> Outcome<Self> {
         let state = base_dir("XDG_STATE_HOME", ".local/state")?;
         let data = base_dir("XDG_DATA_HOME", ".local/share")?;
@@ -34,7 +34,7 @@ impl Places {
         })
     }
 
-    /// Everything under one directory, for a cluster that is thrown away with it.
+    /// Puts everything under one directory, for a temporary cluster.
     pub(crate) fn under(root: &Path) -> Self {
         Self {
             name: LocalName::default_name(),
@@ -43,12 +43,12 @@ impl Places {
         }
     }
 
-    /// The file that says which nodes there are.
+    /// The file that lists the nodes.
     pub(crate) fn state_file(&self) -> PathBuf {
         self.state_dir.join("cluster.json")
     }
 
-    /// The file that whoever changes the cluster locks.
+    /// The file that a command locks while it changes the cluster.
     pub(crate) fn lock_file(&self) -> PathBuf {
         self.state_dir.join("lock")
     }
@@ -63,7 +63,7 @@ impl Places {
         self.state_dir.join("logs/network.log")
     }
 
-    /// What to add to a command line so that it means this cluster: nothing for the default one.
+    /// The flag that selects this cluster on a command line. Empty for the default cluster.
     pub(crate) fn name_flag(&self) -> String {
         if self.name.is_default() {
             String::new()

@@ -1,11 +1,10 @@
-//! Processes that outlive the command that started them.
+//! Tracks processes that outlive the command that started them.
 //!
-//! A node is known by pid, start time and boot, as the kernel tells them, so that the pid of a node
-//! that is long gone is never mistaken for it. Invariants:
-//! - no signal is sent by pid number: the process is held by a pidfd first, then its start time is
-//!   compared, then the signal goes through the pidfd (pidfd_open(2)). Linux before 5.3, as in RHEL 8, has no
-//!   pidfd; only there does the signal go to the number, right after the comparison;
-//! - a zombie counts as stopped: it waits only for a parent that may never look (containers).
+//! A node is identified by its pid, start time and boot id, so that a reused pid is never mistaken for it. Invariants:
+//! - Signals go through a pidfd (pidfd_open(2)): the pidfd is opened, the start time is compared, and then the signal
+//!   is sent. Linux before 5.3, as in RHEL 8, has no pidfd. Only there is the signal sent to the pid, right after the
+//!   comparison.
+//! - A zombie counts as stopped, because in a container its parent may never reap it.
 
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -15,31 +14,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::system::Stat;
 
-/// How often a process that is to end is looked at.
+/// How often an exiting process is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 const STATE_FIELD: usize = 3;
 const START_FIELD: usize = 22;
 
-/// One particular process, now and for ever.
+/// Identifies one process uniquely, even after its pid is reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProcessId {
-    /// Its number, which the kernel gives to others once it is gone.
+    /// Its pid, which the kernel reuses after it exits.
     pub(crate) pid: i32,
     /// When it started, in clock ticks since the boot (proc_pid_stat(5), field 22).
     pub(crate) start_ticks: String,
-    /// The boot in which that was.
+    /// The id of the boot in which it started.
     pub(crate) boot_id: String,
 }
 
-/// What a process is up to.
+/// The state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessState {
-    /// It runs, or could.
+    /// It is running or runnable.
     Running,
     /// It is frozen by SIGSTOP.
     Paused,
-    /// It is gone.
+    /// It has exited.
     Stopped,
 }
 
@@ -63,13 +62,13 @@ impl ProcessState {
 }
 
 impl ProcessId {
-    /// The process that has this pid now; none if there is none.
+    /// The process that currently has this pid, if any.
     pub(crate) fn of(pid: u32) -> Option<Self> {
         let pid = i32::try_from(pid).ok()?;
         Some(Self { pid, start_ticks: Stat::read(pid)?.field(START_FIELD)?, boot_id: boot_id() })
     }
 
-    /// What it is up to.
+    /// The current state of the process.
     pub(crate) fn state(&self) -> ProcessState {
         let is_same = |stat: &Stat| {
             stat.field(START_FIELD).as_ref() == Some(&self.start_ticks) && boot_id() == self.boot_id
@@ -79,7 +78,7 @@ impl ProcessId {
             .map_or(ProcessState::Stopped, |it| ProcessState::of(&it))
     }
 
-    /// Sends a signal; false if the process is gone.
+    /// Sends a signal. Returns false if the process has exited.
     pub(crate) fn signal(&self, signal: Signal) -> io::Result<bool> {
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };
         let held = match pidfd_open(pid, PidfdFlags::empty()) {
@@ -88,7 +87,7 @@ impl ProcessId {
             Err(rustix::io::Errno::SRCH) => return Ok(false),
             Err(error) => return Err(error.into()),
         };
-        // Only now does the number mean what we hold; before, it may have been given on.
+        // Check the identity only after opening the pidfd, because the pid may have been reused before.
         if self.state() == ProcessState::Stopped {
             return Ok(false);
         }
@@ -100,7 +99,7 @@ impl ProcessId {
         }
     }
 
-    /// Waits until it is gone; false if it is still there after `within`.
+    /// Waits for the process to exit. Returns false if it is still running after `within`.
     pub(crate) async fn wait_gone(&self, within: Duration) -> bool {
         let begin = Instant::now();
         while self.state() != ProcessState::Stopped {
@@ -113,7 +112,7 @@ impl ProcessId {
     }
 }
 
-/// Changes with every boot; empty where the kernel does not tell.
+/// Changes with every boot. Empty if the kernel does not provide it.
 fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .map(|text| text.trim().to_owned())
@@ -122,7 +121,7 @@ fn boot_id() -> String {
 
 #[cfg(test)]
 mod tests {
-    //! A process is recognised, and a stranger under its number is not.
+    //! Tests that a process is recognised, and that another with the same pid is not.
 
     use std::process::{Command, Stdio};
 
@@ -153,7 +152,7 @@ mod tests {
         assert!(!process.wait_gone(Duration::from_millis(20)).await);
         assert!(process.signal(Signal::KILL).unwrap());
         assert!(process.wait_gone(Duration::from_secs(5)).await);
-        // Still a zombie, and yet not signalled any more.
+        // It is still a zombie, but is no longer signalled.
         assert!(!process.signal(Signal::KILL).unwrap());
         child.wait().unwrap();
         assert_eq!(process.state(), ProcessState::Stopped);

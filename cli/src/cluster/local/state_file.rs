@@ -1,8 +1,10 @@
-//! What is known about a local cluster between two commands: its nodes, ports and processes.
+//! The state file of a local cluster, which records its nodes, ports and processes between commands.
 //!
-//! Invariants: the file is replaced as a whole, never half written (written aside, synced, renamed,
-//! directory synced); it is changed only under the [`Lock`]; a process in it may be gone, so that
-//! whoever reads it looks at the process too. Data is deleted only by its owner, `down --purge`.
+//! Invariants:
+//! - The file is replaced atomically: written to a temporary name, synced, renamed, and the directory synced.
+//! - It is changed only under the [`Lock`].
+//! - A recorded process may have exited, so readers check the process too.
+//! - Only `down --purge` deletes data.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -17,9 +19,9 @@ use super::process::{ProcessId, ProcessState};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::node_name;
 
-/// The format of the file; another one is refused.
+/// The file's schema. Any other is refused.
 const SCHEMA: &str = "holdfast.local/v2";
-/// How long one command waits for another one to let go of the cluster.
+/// How long a command waits for another to release the cluster's lock.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 
 /// A local cluster.
@@ -30,17 +32,17 @@ pub(crate) struct LocalCluster {
     pub(crate) schema: String,
     /// Its name.
     pub(crate) name: String,
-    /// Holds one directory a node.
+    /// Holds one directory per node.
     pub(crate) data_dir: PathBuf,
     /// How its nodes reach each other.
     pub(crate) links: Links,
-    /// The process of the network, if there is one; none after it was stopped by us.
+    /// The network process, if any. `None` after a command has stopped it.
     pub(crate) network: Option<ProcessId>,
-    /// The number of the next node that joins; numbers are never used twice.
+    /// The id of the next node to join. Ids are never reused.
     pub(crate) next_node: u64,
-    /// In the order of their numbers.
+    /// The nodes, ordered by id.
     pub(crate) nodes: Vec<LocalNode>,
-    /// Data of nodes that were removed, for whoever deletes the cluster.
+    /// Data directories of removed nodes, to be deleted with the cluster.
     pub(crate) retired: Vec<PathBuf>,
 }
 
@@ -48,9 +50,9 @@ pub(crate) struct LocalCluster {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Links {
-    /// Through a network that cuts and slows on command.
+    /// Through a proxy that cuts and delays links on command.
     Network,
-    /// By themselves.
+    /// Directly.
     Direct,
 }
 
@@ -58,34 +60,33 @@ pub(crate) enum Links {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LocalNode {
-    /// Its number.
+    /// Its node id.
     #[serde(rename = "node", with = "node_id")]
     pub(crate) id: u64,
     /// Where clients reach it.
     pub(crate) endpoint: String,
     /// Where other nodes reach it.
     pub(crate) peer: String,
-    /// Its data.
+    /// Its data directory.
     pub(crate) data_dir: PathBuf,
-    /// Whether that directory was ours from the beginning; one that held something before is never
-    /// deleted.
+    /// Whether Holdfast created that directory. A directory that already had content is never deleted.
     pub(crate) made_here: bool,
-    /// Its output.
+    /// Its log file.
     pub(crate) log: PathBuf,
-    /// Whether it has been a voter: from then on it is started without telling it how to become
-    /// one, so that a wiped directory is noticed and not formed anew.
+    /// Whether it has ever been a voter. If so, it is started without form or join flags, so that a wiped directory is
+    /// noticed instead of initialised again.
     pub(crate) joined: bool,
-    /// The process that was started last; none after it was stopped by us.
+    /// The most recently started process. `None` after a command has stopped it.
     pub(crate) process: Option<ProcessId>,
 }
 
 impl LocalNode {
-    /// Its name, as people read it.
+    /// Its display name.
     pub(crate) fn name(&self) -> String {
         node_name(self.id)
     }
 
-    /// What its process is up to.
+    /// The state of its process.
     pub(crate) fn state(&self) -> ProcessState {
         self.process.as_ref().map_or(ProcessState::Stopped, ProcessId::state)
     }
@@ -130,7 +131,7 @@ impl LocalCluster {
         id
     }
 
-    /// The cluster as the file has it; none if there is no file.
+    /// Loads the cluster from its file, or returns `None` if there is no file.
     pub(crate) fn load(places: &Places) -> Outcome<Option<Self>> {
         let path = places.state_file();
         let text = match fs::read_to_string(&path) {
@@ -145,7 +146,7 @@ impl LocalCluster {
         Ok(Some(cluster))
     }
 
-    /// The cluster as the file has it; an error if there is none.
+    /// Loads the cluster from its file, and fails if there is no file.
     pub(crate) fn require(places: &Places) -> Outcome<Self> {
         Self::load(places)?.ok_or_else(|| {
             Failure::new(
@@ -156,7 +157,7 @@ impl LocalCluster {
         })
     }
 
-    /// Writes the file. The lock proves that nobody else does.
+    /// Writes the file. The lock proves that no other command is writing it.
     pub(crate) fn save(&self, places: &Places, _lock: &Lock) -> Outcome<()> {
         let path = places.state_file();
         let text = serde_json::to_string_pretty(self).map_err(|e| Failure::bug(e.to_string()))?;
@@ -164,23 +165,23 @@ impl LocalCluster {
             .map_err(|error| Failure::file("write", &path, &error))
     }
 
-    /// The node of that number.
+    /// The node with this id.
     pub(crate) fn node(&self, id: u64) -> Outcome<&LocalNode> {
         self.nodes.iter().find(|node| node.id == id).ok_or_else(|| self.no_such_node(id))
     }
 
-    /// The node of that number, to change it.
+    /// The node with this id, mutably.
     pub(crate) fn node_mut(&mut self, id: u64) -> Outcome<&mut LocalNode> {
         let missing = self.no_such_node(id);
         self.nodes.iter_mut().find(|node| node.id == id).ok_or(missing)
     }
 
-    /// Whether the process of the network is there.
+    /// Whether the network process is running.
     pub(crate) fn network_runs(&self) -> bool {
         self.network.as_ref().is_some_and(|process| process.state() != ProcessState::Stopped)
     }
 
-    /// The client endpoints of all nodes, also of stopped ones.
+    /// The client endpoints of all nodes, including stopped ones.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.endpoint.clone()).collect()
     }
@@ -195,7 +196,7 @@ impl LocalCluster {
     }
 }
 
-/// The right to change a local cluster; held for moments, never while waiting for a node.
+/// The lock for changing a local cluster. It is held briefly, and never while waiting for a node.
 #[derive(Debug)]
 pub(crate) struct Lock {
     _file: File,
@@ -226,7 +227,7 @@ impl Lock {
     }
 }
 
-/// None if another process has it, or if the file was purged between opening and locking it.
+/// Returns `None` if another process holds the lock, or if the file was purged between opening and locking it.
 fn try_lock(path: &Path) -> io::Result<Option<File>> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir)?;
@@ -268,7 +269,7 @@ fn broken(path: &Path, why: &dyn std::fmt::Display) -> Failure {
         .help("move it away; nodes that still run then have to be stopped by their pid")
 }
 
-/// Node numbers are spelt `n1` in the file.
+/// Node ids are written as `n1` in the file.
 mod node_id {
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
@@ -288,7 +289,7 @@ mod node_id {
 
 #[cfg(test)]
 mod tests {
-    //! The file survives a round trip, and nobody changes it behind another one's back.
+    //! Tests that the file round-trips, and that the lock excludes concurrent changes.
     use super::*;
 
     fn places() -> (tempfile::TempDir, Places) {

@@ -1,4 +1,4 @@
-//! The plug-in's reports for scripts. Lists are complete here; what is not known is `null`.
+//! The plug-in's reports as JSON. Lists are never truncated, and unknown values are `null`.
 
 use holdfast_node::plugin::Layout;
 use serde_json::{Map, Value, json};

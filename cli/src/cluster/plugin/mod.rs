@@ -1,9 +1,10 @@
-//! What the Buildbot plug-in tells operators, for `status`, `master` and `changesource list`.
+//! The Buildbot plug-in's reports for operators, shown by `status`, `master` and `changesource list`.
 //!
-//! `read` fetches the plug-in's records, `holdfast_node::plugin` parses them and decides what is still true, and
-//! `text` and `json` show them.
+//! `read` fetches the plug-in's records. `holdfast_node::plugin` parses them and decides which are current. `text` and
+//! `json` format them.
 //!
-//! Invariants: no stored value fails a command; text output is unchanged for a namespace without such records.
+//! Invariants: no stored value can make a command fail, and text output is unchanged for a namespace without such
+//! records.
 
 pub(crate) mod json;
 pub(crate) mod read;

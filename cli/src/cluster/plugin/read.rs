@@ -1,8 +1,8 @@
 //! Reads the plug-in's records from the cluster.
 //!
-//! Records are looked up by name, many at a time. Only a change source of the shared layout that no master lists must
-//! be searched for, such as one that was given up because its poll hangs. Objects cannot be listed by class, so the
-//! search ends after a fixed number of pages.
+//! Records are looked up by name, many at a time. A search is needed only for a change source of the shared layout that
+//! no master lists, such as one that was given up because its poll hangs. Objects cannot be listed by class, so the
+//! search stops after a fixed number of pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,10 +16,11 @@ use tokio::time::timeout;
 
 use super::{MasterReport, Report, SourceReport};
 
-/// Objects that are read at a time: all of most sites, and far below the number of calls that a node lets wait.
+/// Number of objects read concurrently. It covers most sites entirely, and is far below a node's limit on waiting
+/// calls.
 const READS_MAX: usize = 128;
-/// Pages of 1,000 objects that `status` searches, beside its two round trips for the listed change sources. Masters
-/// with a shared database keep their state there, so their namespace rarely fills one page.
+/// Pages of 1,000 objects that `status` searches, in addition to its two round trips for the listed change sources.
+/// Masters with a shared database keep their state there, so their namespace rarely fills one page.
 const QUICK_PAGES_MAX: usize = 2;
 /// The same for `changesource list`, which may take a moment longer.
 const THOROUGH_PAGES_MAX: usize = 20;
@@ -62,7 +63,7 @@ pub(crate) async fn masters(
     Ok(masters.iter().map(describe).collect())
 }
 
-/// Reads the change sources of both layouts; `recorded` are all that the cluster has a record of.
+/// Reads the change sources of both layouts. `recorded` lists all that the cluster has a record of.
 pub(crate) async fn sources(
     client: &Client,
     recorded: &[ChangeSource],

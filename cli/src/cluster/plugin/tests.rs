@@ -1,4 +1,4 @@
-//! Which records count as current, and what people and scripts read of them.
+//! Tests of which records count as current, and of their text and JSON output.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! The plug-in's reports for people: counts in tables, and a bounded number of lines.
+//! The plug-in's reports as text, with counts in tables and a limited number of lines.
 //!
 //! Stored names reach a terminal only through a table or [`one_line`]. `now` is the viewer's wall clock, as the time
-//! since 1970; the stored times are those of the masters' wall clocks.
+//! since 1970. Stored times come from the masters' wall clocks.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,9 +15,9 @@ use crate::words::counted;
 
 pub(crate) use holdfast_node::plugin::text::owns;
 
-/// Masters in `status`: more than the largest known site has (14).
+/// Maximum number of masters in `status`. The largest known site has 14.
 const MASTERS_MAX: usize = 20;
-/// Change sources in `status`, and names in a line: what a person takes in at a glance.
+/// Maximum number of change sources in `status`, and of names in a line: few enough to read at a glance.
 const SHOWN_MAX: usize = 10;
 
 /// The headers of [`master_cells`].
@@ -119,7 +119,7 @@ fn masters_block(masters: &[MasterReport], now: Duration) -> Vec<String> {
     lines
 }
 
-/// The change sources that need attention first: overdue, then without a master, then by the age of the last poll.
+/// Lists change sources by urgency: overdue ones, then those without a master, then by the age of the last poll.
 fn sources_block(sources: &[SourceReport], now: Duration) -> Vec<String> {
     let mut shown: Vec<_> = sources.iter().filter(|s| s.is_shared || s.has_poll()).collect();
     if shown.is_empty() {
@@ -136,7 +136,7 @@ fn sources_block(sources: &[SourceReport], now: Duration) -> Vec<String> {
     lines
 }
 
-/// The line below a table that was cut.
+/// The line below a truncated table.
 fn left_out(all: usize, shown: usize, noun: &str, command: &str) -> Option<String> {
     let more = format!("more {noun}");
     (all > shown).then(|| format!("and {}: holdfast {command}", counted(all - shown, &more)))

@@ -1,7 +1,9 @@
-//! The errors that a verdict can be: no quorum, nobody there, or two clusters.
+//! Converts verdicts to errors: no quorum, unreachable, or two clusters.
 //!
-//! Invariant: the help mentions lost disks, which leads to `recover`, only if moved nodes are waiting, or if a majority
-//! of the voters answers neither the caller nor the node that judges, and the caller reaches that node at its own address.
+//! Invariant: the help mentions lost disks, and thus `recover`, in only two cases:
+//! - Moved nodes are waiting.
+//! - A majority of voters answers neither the caller nor the judging node, and the caller reaches that node at its own
+//!   address.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +11,12 @@ use super::{Assessment, Verdict};
 use crate::output::{Code, Failure};
 use crate::words::{listed, node_name};
 
-/// What to do when nobody answers.
+/// The help text for when no node answers.
 pub(crate) const UNREACHABLE_HELP: &str =
     "start a local cluster with holdfast up, or say where the cluster is: --endpoints host:port";
 
 impl Assessment {
-    /// The error that this is, if it is one.
+    /// Returns the error for this verdict, if any.
     pub(crate) fn failure(&self) -> Option<Failure> {
         if !self.strangers.is_empty() {
             return Some(self.two_clusters());
@@ -49,7 +51,7 @@ impl Assessment {
             )
     }
 
-    /// Nodes answer that know of no member, not even themselves.
+    /// The error for nodes that answer but know no members, not even themselves.
     fn heard_from_nobody(&self) -> Failure {
         let answering = self.nodes.iter().filter(|node| node.status.is_some());
         let answering: Vec<String> =

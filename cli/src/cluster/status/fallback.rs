@@ -1,16 +1,16 @@
-//! The verdict on a cluster whose leader runs a release before 0.3, from the status of each node that answers the
-//! caller. It cannot tell a node that is down from one that only the caller does not reach.
+//! Computes the verdict for a cluster whose leader runs a release before 0.3, from the status of each node that
+//! answers. It cannot distinguish a node that is down from one that only the caller cannot reach.
 
 use std::time::Duration;
 
 use super::{Assessment, NodeView, State, Verdict};
 use crate::cluster::probe::{self, NodeStatus};
 
-/// A voter that the leader has heard within this time counts as alive though it does not answer
-/// us. Shorter than a look, so that one that died before the look never does.
+/// A voter that the leader has heard from within this time counts as alive, even if it does not answer the caller. This
+/// is shorter than the polling period, so a voter that died before polling began never counts.
 const HEARD_WITHIN: Duration = Duration::from_millis(700);
 
-/// Fills in the verdict, the leader, the state of each member, and what can still fail.
+/// Fills in the verdict, the leader, each member's state, and how many voters can still fail.
 pub(super) fn judge(assessment: &mut Assessment) {
     let statuses = assessment.nodes.iter().flat_map(|node| &node.status);
     let ready: Vec<NodeStatus> = statuses.filter(|status| status.ready).cloned().collect();
@@ -20,8 +20,8 @@ pub(super) fn judge(assessment: &mut Assessment) {
             let is_alive = |v: &&NodeView| v.runs() || v.silent.is_some_and(|s| s < HEARD_WITHIN);
             (assessment.voters().filter(is_alive).count() >= assessment.quorum()).then_some(leader)
         }
-        // The leader is out of our reach, but others are sure of it. One that answers and does
-        // not say that it leads is none, whatever others believe.
+        // The caller cannot reach the leader, but other nodes are sure of it. A node that answers without claiming to
+        // lead is not the leader, whatever others believe.
         None => (ready.iter().map(|status| status.header.leader_id))
             .find(|id| *id != 0 && !assessment.node(*id).is_some_and(NodeView::runs))
             .filter(|_| assessment.voters_answering() >= assessment.quorum()),
@@ -46,7 +46,7 @@ pub(super) fn judge(assessment: &mut Assessment) {
 
 #[cfg(test)]
 mod tests {
-    //! The verdict on nodes that cannot judge.
+    //! Tests of the verdict for nodes that cannot give one.
 
     use super::*;
     use crate::cluster::probe::{Answers, Role};
@@ -54,7 +54,7 @@ mod tests {
     use crate::cluster::status::testing::Scene;
     use crate::cluster::status::tests::{plain, status_of};
 
-    /// Three voters of which these answer; `leader` leads if it is not 0, and has not heard the others for 45 s.
+    /// Three voters, of which `reached` answer. `leader`, unless 0, leads and has not heard from the others for 45 s.
     fn cluster(reached: &[u64], leader: u64) -> Answers {
         let mut scene = Scene { reached: reached.to_vec(), ..Scene::healthy() };
         scene.health.leader_id = leader;
@@ -84,12 +84,12 @@ mod tests {
 
     #[test]
     fn a_node_that_answers_and_does_not_follow_is_as_good_as_away() {
-        // Cut off, and not aware of it yet: it believes that it leads.
+        // Partitioned, but it still believes that it leads.
         let mut answers = cluster(&[1, 2, 3], 2);
         let first = status_of(&mut answers, 1);
         (first.role, first.header.leader_id, first.header.term) = (Role::Leader, 1, 6);
         assert_eq!(summary(&answers), (Verdict::Degraded, Some(2), 0, false));
-        // Cut off, and aware of it.
+        // Partitioned, and it has noticed.
         let first = status_of(&mut answers, 1);
         (first.role, first.header.leader_id, first.ready) = (Role::Candidate, 0, false);
         assert_eq!(assess(&answers).troubles(), "n1 not ready");
@@ -106,7 +106,7 @@ mod tests {
     fn a_leader_that_claims_to_be_ready_alone_is_not_believed() {
         let mut answers = cluster(&[1], 1);
         assert_eq!(assess(&answers).verdict, Verdict::NoQuorum);
-        // Unless it hears the others, which then only we cannot reach.
+        // But if it hears the others, only the caller cannot reach them.
         for member in &mut status_of(&mut answers, 1).members[1..] {
             member.silent = Some(Duration::from_millis(40));
         }

@@ -1,4 +1,4 @@
-//! The verdict for scripts.
+//! The verdict as JSON.
 
 use holdfast_node::diagnosis::round_trip;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use super::{Assessment, NodeView};
 use crate::cluster::probe::role_name;
 use crate::words::{fine_millis, millis, node_name};
 
-/// The object of `holdfast status`, as far as it is about the cluster.
+/// The cluster's part of the JSON object of `holdfast status`.
 pub(crate) fn json(assessment: &Assessment) -> Value {
     let known = assessment.reference.as_ref();
     let since = assessment.leader.map(|_| assessment.leader_since_unix_ms().to_string());
@@ -38,7 +38,7 @@ pub(crate) fn json(assessment: &Assessment) -> Value {
     })
 }
 
-/// One member. `state`, `problem` and `silent_ms` are the cluster's view; the rest is what it told the caller.
+/// One member. `state`, `problem` and `silent_ms` are the cluster's view. The rest is what the member told the caller.
 pub(crate) fn node(node: &NodeView) -> Value {
     let status = node.status.as_ref();
     json!({

@@ -1,14 +1,16 @@
-//! One verdict on a cluster: healthy, degraded, no quorum, or nobody there.
+//! The verdict on a cluster: healthy, degraded, no quorum or unreachable.
 //!
-//! The nodes judge the cluster, and any one that answers is enough. This module chooses among their verdicts, and
-//! adds what only the caller knows: whom it reaches, and whether two clusters answer. Nodes of older releases
-//! cannot judge; `fallback` then does it from the status of each node.
+//! The nodes compute the verdict, and one answering node is enough. This module chooses among their verdicts, and adds
+//! what only the caller knows: which nodes it reaches, and whether two clusters answer. Nodes of older releases give no
+//! verdict, so `fallback` derives one from each node's status.
 //!
-//! No answer needs a quorum, so on one machine the verdict comes in under a second. A cluster that has lost its
-//! leader a moment ago is looked at again until that second is nearly over, because an election takes half of it.
+//! No answer needs a quorum, so on one machine the verdict takes under a second. A cluster that has just lost its
+//! leader is polled for most of that second, because an election takes half of it.
 //!
-//! Invariants: the verdict follows from the answers alone ([`assess`] is pure), and each one has its exit code:
-//! 0, 6, 4, 3. If nodes of two clusters answer, that is an error whatever the verdict: 8.
+//! Invariants:
+//! - The verdict depends only on the answers ([`assess`] is pure).
+//! - The four verdicts have the exit codes 0, 6, 4 and 3.
+//! - If nodes of two clusters answer, the exit code is 8, regardless of the verdict.
 
 mod failure;
 mod fallback;
@@ -33,7 +35,7 @@ pub(crate) use holdfast_node::diagnosis::State;
 
 pub(crate) use failure::UNREACHABLE_HELP;
 
-/// All looks at near nodes together take no longer.
+/// Total time limit for polling nearby nodes.
 const LOOK_WITHIN: Duration = Duration::from_millis(850);
 
 /// The verdict, in one word.
@@ -49,10 +51,10 @@ pub(crate) enum Verdict {
     Unreachable,
 }
 
-/// A member of the cluster, or an endpoint at which nobody answers.
+/// A member of the cluster, or an endpoint that does not answer.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeView {
-    /// Its number; none if nobody knows who should answer there.
+    /// Its node id, or `None` if it is unknown which node should answer there.
     pub(crate) id: Option<u64>,
     /// Where it was asked.
     pub(crate) endpoint: String,
@@ -60,13 +62,13 @@ pub(crate) struct NodeView {
     pub(crate) peer_endpoint: String,
     /// Whether it votes.
     pub(crate) voter: bool,
-    /// What it said to the caller.
+    /// The status that it reported to the caller.
     pub(crate) status: Option<NodeStatus>,
-    /// Why it said nothing to the caller.
+    /// Why it did not answer the caller.
     pub(crate) reason: Option<String>,
     /// How the cluster sees it.
     pub(crate) state: State,
-    /// The cause of that state, if the nodes tell one.
+    /// The cause of that state, if the nodes report one.
     pub(crate) problem: Option<String>,
     /// For how long it has been silent, if that is known.
     pub(crate) silent: Option<Duration>,
@@ -74,16 +76,16 @@ pub(crate) struct NodeView {
     pub(crate) report: Option<NodeReport>,
 }
 
-/// All that the verdict rests on.
+/// The verdict and the facts behind it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Assessment {
-    /// In one word.
+    /// The verdict.
     pub(crate) verdict: Verdict,
-    /// The node whose verdict this is; `None` if no node could judge.
+    /// The node that gave this verdict, or `None` if no node could give one.
     pub(crate) judge: Option<u64>,
-    /// The members in order of their numbers; without any answer, the endpoints that were asked.
+    /// The members, ordered by id. If no node answers, the endpoints that were asked.
     pub(crate) nodes: Vec<NodeView>,
-    /// The leader's own status, or that of the node that knows most.
+    /// The status of the leader, or else of the best-informed node.
     pub(crate) reference: Option<NodeStatus>,
     /// The leader, if writes work.
     pub(crate) leader: Option<u64>,
@@ -91,23 +93,23 @@ pub(crate) struct Assessment {
     pub(crate) term: u64,
     /// How many voters may fail now.
     pub(crate) can_lose: usize,
-    /// What nodes complain about: who, and what.
+    /// Active alarms, as (node, text).
     pub(crate) alarms: Vec<(u64, String)>,
     /// Links that fail although the leader reaches both ends.
     pub(crate) broken_links: Vec<BrokenLink>,
-    /// Where nodes of other clusters answer, and of which.
+    /// Nodes of other clusters that answered, as (endpoint, cluster).
     pub(crate) strangers: Vec<(String, String)>,
     /// Where nodes of this cluster have answered. Behind a proxy, these are not the members' own endpoints.
     pub(crate) answering: Vec<String>,
 }
 
-/// Asks all nodes and comes to a verdict.
+/// Asks all nodes and returns the verdict.
 pub(crate) async fn look(probe: &Probe) -> Assessment {
     let is_settled = |answers: &Answers, has_all| has_all && assess(answers).is_settled();
     assess(&probe.verdicts(LOOK_WITHIN, is_settled).await)
 }
 
-/// The verdict over what came back from each endpoint.
+/// Computes the verdict from the endpoints' answers.
 pub(crate) fn assess(answers: &Answers) -> Assessment {
     let mut assessment = collect(&answers.seen);
     let verdicts: Vec<(u64, &ClusterHealth)> = (assessment.answering.iter())
@@ -121,7 +123,7 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
     }
     fallback::judge(&mut assessment);
     let best = best(&verdicts);
-    // A node that is cut off finds no quorum, while a leader of an older release cannot contradict it.
+    // A partitioned node reports no quorum, and a leader of an older release has no verdict to contradict it.
     let is_old = |(judge, health): &(u64, &ClusterHealth)| {
         Some(*judge) == assessment.leader && !judges(health)
     };
@@ -136,7 +138,7 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
     assessment
 }
 
-/// The verdict to trust, and its node: one with a quorum and the highest term.
+/// Picks the verdict to trust, with its node: one that has a quorum and the highest term.
 fn best<'a>(verdicts: &[(u64, &'a ClusterHealth)]) -> Option<(u64, &'a ClusterHealth)> {
     let given = || verdicts.iter().copied().filter(|(_, health)| judges(health));
     // A leader knows sooner than its followers that it has lost its majority.
@@ -153,7 +155,7 @@ fn judges(health: &ClusterHealth) -> bool {
     health.verdict() != health::Verdict::Unspecified
 }
 
-/// Sorts the answers by cluster and member; judges nothing yet.
+/// Groups the answers by cluster and member, without judging them yet.
 fn collect(seen: &BTreeMap<String, Seen>) -> Assessment {
     let statuses = || seen.values().flatten();
     let ready: Vec<NodeStatus> = statuses().filter(|status| status.ready).cloned().collect();
@@ -172,7 +174,7 @@ fn collect(seen: &BTreeMap<String, Seen>) -> Assessment {
     };
     let mut nodes: Vec<NodeView> = reference.iter().flat_map(|r| &r.members).map(view).collect();
     if nodes.is_empty() {
-        // A node that has heard from nobody does not even know itself as a member.
+        // A node that has never heard from a peer does not even list itself as a member.
         nodes = seen.iter().map(|(endpoint, answer)| NodeView::at(endpoint, answer)).collect();
     }
     nodes.sort_by_key(|node| node.id);
@@ -195,7 +197,7 @@ fn collect(seen: &BTreeMap<String, Seen>) -> Assessment {
 }
 
 impl Verdict {
-    /// As JSON spells it.
+    /// The name used in JSON.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
@@ -205,7 +207,7 @@ impl Verdict {
         }
     }
 
-    /// What `status` exits with.
+    /// The exit code of `status`.
     const fn exit(self) -> Exit {
         match self {
             Self::Healthy => Exit::Done,
@@ -217,12 +219,12 @@ impl Verdict {
 }
 
 impl Assessment {
-    /// What `status` exits with.
+    /// The exit code of `status`.
     pub(crate) fn exit(&self) -> Exit {
         self.failure().map_or(self.verdict.exit(), |failure| failure.code.exit())
     }
 
-    /// The facts that are put into words.
+    /// The facts from which the messages are built.
     pub(crate) fn cluster(&self) -> Cluster {
         Cluster {
             verdict: match self.verdict {
@@ -239,7 +241,7 @@ impl Assessment {
         }
     }
 
-    /// What makes it degraded, in a few words.
+    /// A short description of why the cluster is degraded.
     pub(crate) fn troubles(&self) -> String {
         self.cluster().troubles()
     }
@@ -264,13 +266,13 @@ impl Assessment {
         self.voters().filter(|node| node.state == State::Sound).count()
     }
 
-    /// Every link that is reported, with the id of the node that calls.
+    /// Every reported link, with the id of the calling node.
     pub(crate) fn links(&self) -> impl Iterator<Item = (u64, &Link)> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         reports.flat_map(|report| report.links.iter().map(|link| (report.node_id, link)))
     }
 
-    /// The members that other nodes reach, and the caller does not.
+    /// The members that other nodes can reach but the caller cannot.
     pub(crate) fn out_of_reach(&self) -> impl Iterator<Item = &NodeView> {
         self.nodes.iter().filter(|node| node.status.is_none() && node.state != State::Silent)
     }
@@ -280,7 +282,7 @@ impl Assessment {
         self.voters().count() / 2 + 1
     }
 
-    /// Lists the alarms of all members, also of older releases, whose alarms the other nodes do not know.
+    /// Lists the alarms of all members. This includes members of older releases, whose alarms other nodes do not know.
     fn add_alarms(&mut self) {
         let own = self.nodes.iter().filter_map(|node| Some((node.id?, node.alarms())));
         let own = own.flat_map(|(id, alarms)| alarms.iter().map(move |text| (id, text.clone())));
@@ -290,10 +292,10 @@ impl Assessment {
         }
     }
 
-    /// Takes over the verdict of a node.
+    /// Adopts a node's verdict.
     fn adopt(&mut self, judge: u64, health: &ClusterHealth) {
         for node in &mut self.nodes {
-            // A member that has joined between two answers keeps the state that the caller has seen.
+            // A member that joined between two answers keeps the state that the caller saw.
             let Some(member) = health.members.iter().find(|m| Some(m.node_id) == node.id) else {
                 continue;
             };
@@ -302,10 +304,10 @@ impl Assessment {
             node.problem = Some(member.problem.clone()).filter(|problem| !problem.is_empty());
             node.silent =
                 (node.state == State::Silent).then(|| Duration::from_millis(member.silent_ms));
-            // The verdict rests on this report, so the alarms that are shown should too.
+            // The verdict is based on this report, so show the same report's alarms.
             node.report = member.report.clone().or(node.report.take());
         }
-        // The judge does not know of a slow disk on a member that does not report.
+        // The judging node cannot know of a slow disk on a member that sends no report.
         let is_unknown = |v: &&NodeView| v.report.is_none() && v.state == State::Sound;
         let slow = self.voters().filter(is_unknown).filter(|v| v.has_slow_disk()).count();
         self.can_lose = (health.can_lose as usize).saturating_sub(slow);
@@ -319,7 +321,7 @@ impl Assessment {
         self.broken_links.clone_from(&health.broken_links);
     }
 
-    /// Whether looking again could not show something better in a moment.
+    /// Whether the verdict is final, so that polling again is unlikely to improve it.
     fn is_settled(&self) -> bool {
         // The leader needs a heartbeat to notice that a node has died.
         let fails = |node: &NodeView| {
@@ -328,7 +330,7 @@ impl Assessment {
         match self.verdict {
             Verdict::Healthy | Verdict::Degraded if self.out_of_reach().any(fails) => false,
             Verdict::Healthy | Verdict::Unreachable => true,
-            // A node that has just started, or has just been healed, follows in a moment.
+            // A node that has just started or been reconnected will follow the leader shortly.
             Verdict::Degraded => {
                 let is_apart = |node: &NodeView| node.runs() && node.state != State::Sound;
                 let leader = self.leader.and_then(|id| self.node(id));
@@ -337,7 +339,7 @@ impl Assessment {
                         && self.voters_answering() >= self.quorum();
                 is_sure && !self.nodes.iter().any(is_apart)
             }
-            // Those that run may be about to elect; too few of them never will.
+            // The running voters may be about to elect a leader, unless they are too few.
             Verdict::NoQuorum => self.voters().filter(|node| node.runs()).count() < self.quorum(),
         }
     }
@@ -354,13 +356,13 @@ impl NodeView {
         self.status.is_some() || self.state != State::Silent
     }
 
-    /// Its release, if it has told anybody.
+    /// Its release, if it has reported it to the caller or another node.
     pub(crate) fn version(&self) -> Option<&str> {
         let reported = self.report.as_ref().map(|report| &*report.version);
         self.status.as_ref().map(|status| &*status.version).or(reported)
     }
 
-    /// The facts that are put into words.
+    /// The facts from which the messages are built.
     pub(crate) fn member(&self) -> diagnosis::Member {
         diagnosis::Member {
             id: self.id,
@@ -400,7 +402,7 @@ impl NodeView {
         }
     }
 
-    /// An endpoint that no list of members has.
+    /// An endpoint that is not in any member list.
     fn at(endpoint: &str, answer: &Seen) -> Self {
         Self {
             id: answer.as_ref().ok().map(|status| status.header.node_id),

@@ -1,4 +1,4 @@
-//! Clusters for unit tests, as nodes that judge would describe them.
+//! Fake clusters for unit tests, as described by nodes that give verdicts.
 
 use holdfast_client::health::{
     ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Verdict,
@@ -76,14 +76,14 @@ impl Scene {
         self.reached.retain(|other| *other != id);
     }
 
-    /// Only this node is left, as the others see it.
+    /// Makes this the only node left.
     pub(crate) fn leave_alone(&mut self, id: u64) {
         (1..=3).filter(|other| *other != id).for_each(|other| self.kill(other));
         self.set(id, MemberState::NotReady, "no leader is known in term 7");
         (self.health.verdict, self.health.leader_id) = (Verdict::NoQuorum.into(), 0);
     }
 
-    /// One member is not sound, and the cluster is degraded.
+    /// Sets one member's state and problem, which makes the cluster degraded.
     pub(crate) fn set(&mut self, id: u64, state: MemberState, problem: &str) {
         (self.member(id).state, self.member(id).problem) = (state.into(), problem.to_owned());
         (self.health.verdict, self.health.can_lose) = (Verdict::Degraded.into(), 0);
@@ -99,7 +99,7 @@ impl Scene {
         self.member(id).report.as_mut().unwrap()
     }
 
-    /// What a probe gets.
+    /// The answers that a probe would get.
     pub(crate) fn answers(&self) -> Answers {
         let members: Vec<_> = self.health.members.iter().map(|m| member(m.node_id, true)).collect();
         let mut answers = Answers::default();
@@ -114,7 +114,7 @@ impl Scene {
         answers
     }
 
-    /// What `status` makes of it.
+    /// The assessment that `status` would compute.
     pub(crate) fn assess(&self) -> Assessment {
         assess(&self.answers())
     }

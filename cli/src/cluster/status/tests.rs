@@ -1,4 +1,4 @@
-//! The verdict over every kind of answer, and its words, to the letter.
+//! Tests of the verdict and its exact text for every kind of answer.
 
 use holdfast_client::health::{self, ClusterHealth, MemberState};
 use serde_json::{Value, json};
@@ -168,7 +168,7 @@ fn lost_disks_are_mentioned_only_if_the_majority_is_away() {
     let said = plain(&assess(&tunnel));
     assert!(said.contains("n1 answers through a proxy") && !said.contains("disks"), "{said}");
 
-    // The judge hears n3, which the caller does not reach.
+    // The judging node reaches n3, but the caller does not.
     scene.member(3).state = MemberState::NotReady.into();
     assert_eq!(scene.health.verdict(), health::Verdict::NoQuorum);
     let said = plain(&scene.assess());

@@ -1,4 +1,4 @@
-//! The verdict for people, while writes work.
+//! The verdict as text, for a cluster that can write.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ pub(crate) fn link_table(assessment: &Assessment) -> String {
 }
 
 impl Assessment {
-    /// When the leader was elected, as it says itself, else as any node says; 0 if none does.
+    /// When the leader was elected, according to the leader or else any node. 0 if unknown.
     pub(super) fn leader_since_unix_ms(&self) -> u64 {
         let told = |node: &NodeView| node.status.as_ref().map(|s| s.leader_since_unix_ms);
         let leader = self.leader.and_then(|id| self.node(id));

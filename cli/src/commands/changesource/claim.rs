@@ -36,7 +36,7 @@ pub(super) async fn claim(
     Ok(())
 }
 
-/// A lease that nobody renews, so that what is claimed under it is free again by itself.
+/// Opens a lease that is never renewed, so that its claims expire.
 async fn open_lease(connection: &Connection, master: &str, ttl: Duration) -> Outcome<u64> {
     let masters = connection.client.masters();
     let instance = Instance::random();
@@ -59,7 +59,7 @@ async fn open_lease(connection: &Connection, master: &str, ttl: Duration) -> Out
     }
 }
 
-/// The fence of a grant, or the error that names who was faster.
+/// Returns the fence of a grant, or an error that names the current owner.
 pub(super) fn granted(name: &str, master: &str, claimed: Claimed) -> Outcome<u64> {
     match claimed {
         Claimed::Granted { token } => Ok(token),
@@ -120,7 +120,7 @@ pub(super) async fn release(
     Ok(())
 }
 
-/// The change source of that name, which must be there.
+/// Returns the change source with this name, or fails if it does not exist.
 pub(crate) async fn find(connection: &Connection, name: &str) -> Outcome<ChangeSource> {
     let sources = connection.call(connection.client.change_sources().list(None, None)).await?;
     sources.into_iter().find(|source| source.name == name).ok_or_else(|| {
@@ -167,7 +167,7 @@ pub(crate) fn claimant_json(claimant: &Claimant) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! What is said of an owner, to the letter.
+    //! Tests of the exact output for an owner.
 
     use super::*;
     use crate::cluster::testing::claimant;

@@ -1,6 +1,6 @@
-//! `holdfast changesource group`: which change sources belong to one master, all or none.
+//! `holdfast changesource group`: manages groups of change sources, which one master owns together.
 //!
-//! A group is there while it has members, and changes only while it is free.
+//! A group exists while it has members, and can change only while it is unowned.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(crate) enum GroupVerb {
     },
 }
 
-/// Carries out `holdfast changesource group …`.
+/// Runs `holdfast changesource group …`.
 pub(crate) async fn run(connection: &Connection, verb: &GroupVerb, output: Output) -> Outcome<()> {
     match verb {
         GroupVerb::List { read } => list(&connection.reading(read.local), output).await,
@@ -56,7 +56,7 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// The members of each group; none is empty.
+/// The members of each group. No group is empty.
 fn by_group(sources: &[ChangeSource]) -> BTreeMap<&str, Vec<&ChangeSource>> {
     let mut groups: BTreeMap<&str, Vec<&ChangeSource>> = BTreeMap::new();
     for source in sources {
@@ -119,7 +119,7 @@ fn say(output: Output, text: &str, name: &str, group: Option<&str>, changed: boo
     });
 }
 
-/// Says who is in the way, if that is why it failed and they still are.
+/// Adds the current owner to the error, if ownership caused the failure and still lasts.
 async fn with_owner(
     connection: &Connection,
     name: &str,
@@ -140,7 +140,7 @@ async fn with_owner(
     }
 }
 
-/// The failure, with the names of what is owned and by whom.
+/// Adds the names of the change source and its owner to the error.
 fn named(source: &ChangeSource, failure: Failure) -> Failure {
     let Some(owner) = &source.claimant else { return failure };
     let what = format!("{} is owned by {} ({})", source.name, owner.master_name, claim_text(owner));
@@ -151,7 +151,7 @@ fn named(source: &ChangeSource, failure: Failure) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! What is said of groups, to the letter.
+    //! Tests of the exact output for groups.
 
     use super::*;
     use crate::cluster::testing::claimant;

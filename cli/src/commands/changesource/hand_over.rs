@@ -1,16 +1,16 @@
-//! `holdfast changesource move`: a change source goes from its owner to the master that is named.
+//! `holdfast changesource move`: moves a change source from its owner to the named master.
 //!
-//! A change source that becomes free goes to the first master in line, and nobody can overtake. So a move first
-//! puts the masters that wait before the named one behind it, and then takes the change source from its owner.
-//! The cluster gives it to the named master in the next step.
+//! A freed change source goes to the first master in its queue, and no master can jump the queue. So a move first sends
+//! the masters ahead of the named one to the back, and then takes the change source from its owner. The cluster grants
+//! it to the named master in the next step.
 //!
 //! Invariants:
-//! - Nothing changes unless the named master waits for the change source under a live lease. The one exception are
-//!   claims by hand: if the owner has no lease and nobody waits, any master that the cluster knows can have it.
-//! - The owner loses it only under the fence that was looked at, so a master that got it meanwhile keeps it.
+//! - Nothing changes unless the named master is queued for the change source under a live lease. Manual claims are the
+//!   only exception: if the owner has no lease and the queue is empty, any known master can get it.
+//! - The claim is released only under the fence that was read, so a master that got it in the meantime keeps it.
 //!
-//! A master that is put behind another one is out of the line between two calls, for about a millisecond. If this
-//! command is killed just then, that master waits in vain until its lease or its watch begins anew.
+//! Requeueing a master takes two calls, so it is out of the queue for about a millisecond. If this command is killed in
+//! that window, the master is not queued again until its lease or its watch restarts.
 
 use std::time::{Duration, Instant};
 
@@ -21,10 +21,10 @@ use crate::cluster::Connection;
 use crate::output::{Code, Failure, Outcome, Output, shell};
 use crate::words::nearest;
 
-/// Pause before looking again whether the new owner has it.
+/// Pause between checks of whether the new owner has the change source.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 
-/// Carries out `holdfast changesource move`.
+/// Runs `holdfast changesource move`.
 pub(super) async fn run(
     connection: &Connection,
     name: &str,
@@ -35,7 +35,7 @@ pub(super) async fn run(
     let mut has_moved = false;
     let mut source = find(connection, name).await?;
     loop {
-        // In this order, a master that has left the line because it was its turn is seen as the owner.
+        // Read the queue first, so that a master that just left it with a grant is seen as the owner.
         let queue = queue(connection, source.id).await?;
         source = find(connection, name).await?;
         let owner = source.claimant.as_ref();
@@ -78,7 +78,7 @@ async fn queue(connection: &Connection, source: i64) -> Outcome<Vec<Master>> {
     Ok(leases.into_iter().filter_map(of_lease).collect())
 }
 
-/// Moves a master to the end of the line.
+/// Moves a master to the back of the queue.
 async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Outcome<()> {
     let Some(lease) = master.lease else { return Ok(()) };
     let sources = connection.client.change_sources();
@@ -89,13 +89,13 @@ async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Ou
         Ok(())
     };
     match moved.await {
-        // It has gone, and its place with it.
+        // The master's lease has ended, and its place in the queue with it.
         Err(Error::Refused { reason, .. }) if reason == "LEASE_LOST" => Ok(()),
         result => connection.ok(result).await,
     }
 }
 
-/// A move to a master that does not wait: possible between claims by hand only.
+/// Moves to a master that is not queued, which is possible only between manual claims.
 async fn by_hand(
     connection: &Connection,
     source: &ChangeSource,
@@ -153,7 +153,7 @@ fn overtaken(source: &ChangeSource, master: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! What is said of a master that cannot have a change source.
+    //! Tests of the messages for a master that cannot get a change source.
 
     use super::*;
     use crate::cluster::testing::claimant;

@@ -18,8 +18,8 @@ use crate::words::parse_duration;
 use claim::{claim, owner_cells, release, source_json};
 use group::GroupVerb;
 
-/// The JSON member with the change sources of masters that share a database. They have no id and no fence, which
-/// programs expect of each row of `changesources`.
+/// The JSON member for change sources of masters that share a database. They are listed separately because they have no
+/// id or fence, which programs expect in each row of `changesources`.
 const SHARED_MEMBER: &str = "shared_changesources";
 
 #[derive(Debug, Args)]
@@ -93,10 +93,10 @@ struct Filter<'a> {
     is_shared_only: bool,
 }
 
-/// A change source that the cluster has a record of, and what the plug-in says about it.
+/// A change source recorded in the cluster, with the plug-in's report about it.
 type Recorded<'a> = (&'a ChangeSource, Option<&'a SourceReport>);
 
-/// Carries out `holdfast changesource …`.
+/// Runs `holdfast changesource …`.
 pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {

@@ -1,4 +1,4 @@
-//! A credential as the configuration of the program that uses it.
+//! Writes a credential in the configuration format of the program that uses it.
 //!
 //! curl and older releases of Prometheus read a CA only from a separate file, so `NAME.ca.pem` is written too.
 //!
@@ -37,7 +37,7 @@ pub(super) struct Written {
 }
 
 impl CredentialFormat {
-    /// A name never leads to another directory, even before the cluster has checked it.
+    /// The file name for a credential. It never escapes the directory, even before the cluster has validated the name.
     pub(super) fn file_name(self, name: &str) -> PathBuf {
         let extension = match self {
             CredentialFormat::Holdfast => "credential",
@@ -68,7 +68,7 @@ impl CredentialFormat {
             CredentialFormat::Prometheus => (prometheus(file, &ca_name), Some(ca)),
         };
         let mut created = Vec::new();
-        // After a rotation, it is already there.
+        // After a rotation, the CA file already exists.
         if let Some(ca) = &ca
             && !(ca.is_file() && std::fs::read(ca).is_ok_and(|found| found == file.ca.as_bytes()))
         {
@@ -83,7 +83,7 @@ impl CredentialFormat {
 }
 
 impl Written {
-    /// The file, for people.
+    /// The file's location, for messages.
     pub(super) fn place(&self) -> String {
         let path = self.destination.path();
         if input::is_dash(path) { "stdout".to_owned() } else { shell::path(path) }
@@ -109,7 +109,7 @@ impl Written {
         }
     }
 
-    /// How to use the file, as lines of an answer.
+    /// Output lines that explain how to use the file.
     pub(super) fn hints(&self, file: &CredentialFile) -> Vec<String> {
         let Some(ca) = self.ca.as_deref().map(shell::path) else { return Vec::new() };
         let next = match self.format {
@@ -135,7 +135,7 @@ impl Written {
         self.destination.answer(output, lines, || json);
     }
 
-    /// The file, in a line for copying.
+    /// The file's name as a word in a copyable command.
     fn word(&self) -> String {
         self.destination.file().map_or_else(|| "FILE".to_owned(), |_| self.place())
     }
@@ -151,7 +151,7 @@ pub(crate) fn refuse_existing(path: &Path) -> Outcome<()> {
 
 pub(super) fn remove(paths: &[impl AsRef<Path>]) {
     for path in paths {
-        // One that stays is useless, and the next attempt names it.
+        // A leftover file is useless, and the next attempt will report it.
         let _useless = std::fs::remove_file(path);
     }
 }
@@ -161,7 +161,7 @@ pub(super) fn holdfast(file: &CredentialFile) -> Vec<u8> {
     (text + "\n").into_bytes()
 }
 
-/// curl looks for a relative path in its working directory, so that of the CA is absolute.
+/// curl resolves relative paths against its working directory, so the CA path is absolute.
 fn curl(file: &CredentialFile, ca: &Path) -> Vec<u8> {
     let mut text = format!(
         "# A secret credential for Holdfast: curl -K FILE https://HOST:PORT/v1/status\n\
@@ -186,9 +186,10 @@ fn curl(file: &CredentialFile, ca: &Path) -> Vec<u8> {
     text
 }
 
-/// Prometheus looks for a relative path beside its configuration. The cluster's name fits nodes of every release.
+/// Prometheus resolves relative paths against its configuration file. The cluster's server name is valid for nodes of
+/// every release.
 fn prometheus(file: &CredentialFile, ca_name: &str) -> Vec<u8> {
-    // JSON is YAML.
+    // JSON is valid YAML.
     let (token, ca, targets) = (json!(file.token), json!(ca_name), json!(file.endpoints));
     format!(
         "# Scrapes a Holdfast cluster. This file is secret, and the CA belongs beside it.

@@ -1,7 +1,7 @@
 //! `holdfast clients`: the credentials of a secured cluster.
 //!
-//! Invariant: a file is written before the cluster learns of its token, and stays unless the cluster has certainly
-//! not accepted it. A lost answer therefore never loses a credential.
+//! Invariant: a credential file is written before the cluster learns of its token, and is kept unless the cluster has
+//! certainly not accepted it. A lost answer therefore never loses a credential.
 
 pub(super) mod format;
 
@@ -248,7 +248,7 @@ fn credential_of(new: &NewClient, namespaces: &str) -> Outcome<v1::Credential> {
     Ok(v1::Credential { name: new.name.clone(), role: role.into(), namespaces })
 }
 
-/// The file of a credential, with a new token.
+/// Builds a credential file with a new token.
 pub(super) fn file_of(
     credential: &v1::Credential,
     endpoints: Vec<String>,

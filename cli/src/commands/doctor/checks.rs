@@ -1,4 +1,5 @@
-//! The findings, as a pure function of the facts: those that the status page has too, and those of the caller.
+//! Computes the findings as a pure function of the facts. They include the status page's findings and those about the
+//! caller.
 
 use holdfast_node::diagnosis::{self, Finding, Level};
 

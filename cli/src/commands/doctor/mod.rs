@@ -1,6 +1,7 @@
-//! `holdfast doctor`: the checks that an operator would make, each finding with its remedy.
+//! `holdfast doctor`: runs an operator's usual checks, and prints each finding with its remedy.
 //!
-//! It exits as `status` does, except with 1 if the cluster is healthy and a check warns. Notes change nothing.
+//! The exit code is that of `status`, except that it is 1 if the cluster is healthy but a check warns. Notes do not
+//! affect it.
 
 mod checks;
 #[cfg(test)]
@@ -25,7 +26,7 @@ Exit codes:
   1    healthy, but a check warns
   Otherwise as holdfast status: 6 degraded, 4 no quorum, 3 no node answered, 8 two clusters";
 
-/// All that the checks look at.
+/// The input of the checks.
 #[derive(Debug)]
 struct Facts {
     cluster: Assessment,
@@ -33,7 +34,7 @@ struct Facts {
     backup: Backup,
 }
 
-/// Makes all checks, and prints what they find.
+/// Runs all checks and prints the findings.
 pub(crate) async fn run(args: &ClusterArgs, output: Output) -> Outcome<Exit> {
     let (began, probe) = (Instant::now(), Probe::new(&endpoints::resolve(args)?));
     let cluster = status::look(&probe).await;

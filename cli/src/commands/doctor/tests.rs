@@ -1,4 +1,4 @@
-//! Each check finds its fault beyond its limit, and nothing at the limit.
+//! Tests that each check reports a fault beyond its limit, and nothing at the limit.
 
 use holdfast_client::health::MemberState;
 
@@ -31,7 +31,7 @@ fn finds(change: impl FnOnce(&mut Scene), exit: u8, texts: &[&str]) {
     }
 }
 
-/// Puts one node so far from both others.
+/// Sets one node's round-trip time to both others.
 fn move_away(scene: &mut Scene, id: u64, round_trip_us: u64) {
     for from in 1..=3 {
         let links = scene.report(from).links.iter_mut();

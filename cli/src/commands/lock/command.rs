@@ -1,4 +1,4 @@
-//! The holder's side of a running command: starts the guard (`guard.rs`), and keeps it informed.
+//! The lock holder's side of a running command. It starts the guard (`guard.rs`) and keeps it informed.
 
 use std::io;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use super::processes::{self, Descendants};
 use super::signals::Signals;
 use crate::cluster::credential;
 
-/// The command gets a SIGTERM this part of the ttl, or of the grace, before it is killed.
+/// The command gets SIGTERM ahead of being killed, by the ttl or grace period divided by this number.
 const NOTICE_PART: u32 = 5;
-/// The part of the grace that covers the lease's own margin, 1 % and 10 ms of at least 500 ms.
+/// Divides the grace period to cover the lease's own margin of 1 % plus 10 ms. The grace period is at least 500 ms.
 const GRACE_MARGIN_PART: u32 = 20;
 
 /// A command that is about to run under a lock.
@@ -31,7 +31,7 @@ pub(super) struct Job<'a> {
 
 /// How the command ended.
 pub(super) enum Ended {
-    /// By itself, or by a signal from elsewhere.
+    /// It exited, or was ended by a signal from elsewhere.
     With(u8),
     /// The lock was lost, or about to be.
     Lost,
@@ -57,7 +57,7 @@ fn notice(args: &LockArgs) -> Duration {
 }
 
 impl Job<'_> {
-    /// Runs the command until it has ended. After an error, it may still run.
+    /// Runs the command until it exits. After an error, it may still be running.
     pub(super) async fn run(&self, signals: &mut Signals) -> io::Result<Ended> {
         let group = processes::group_for_command();
         let descendants = match Descendants::adopt(group) {
@@ -83,7 +83,7 @@ impl Job<'_> {
                 status = guard.wait() => Some(status?),
                 () = sleep(TICK) => None,
             };
-            // By what the guard knows.
+            // Use the deadline that the guard knows.
             is_ending |= Phase::now(until, notice(self.args)) != Phase::Run;
             if let Some(status) = status {
                 return Ok(match status.code().and_then(|code| u8::try_from(code).ok()) {
@@ -95,10 +95,11 @@ impl Job<'_> {
             if is_ending
                 && let Some(pid) = guard.id().and_then(|id| Pid::from_raw(id.cast_signed()))
             {
-                // It may have been stopped.
+                // The guard may have been suspended.
                 processes::send(pid, Signal::CONT);
             }
-            // For a lost lock, the time of the loss. A late renewal does not save a command that is ending.
+            // For a lost lock, this is the time of the loss. A late renewal does not save a command that is already
+            // being ended.
             let newest = self.held_until();
             if (newest < until || (newest > until && !is_ending))
                 && sender.tell(&News::Until(newest))
@@ -108,11 +109,11 @@ impl Job<'_> {
         }
     }
 
-    /// The time since boot until which the lock is held, even if this process dies before it looks again.
+    /// The time since boot until which the lock is held, even if this process dies before its next check.
     fn held_until(&self) -> Duration {
         let now = BootTime::now().since_boot();
         let lost_at = self.held.lease().lost_at().since_boot();
-        // A lease that is not attached to a node counts its ttl, but it can attach at any moment.
+        // A detached lease has its full ttl, but it can attach at any moment, and the grace period then applies.
         let graced = self.args.grace().map(|grace| now + grace - grace / GRACE_MARGIN_PART);
         graced.map_or(lost_at, |graced| graced.min(lost_at))
     }
@@ -127,14 +128,14 @@ impl Job<'_> {
             .args(["--notice-ms", &notice(self.args).as_millis().to_string()])
             .args(["--group", &group.to_string(), "--"])
             .args(&self.args.command)
-            // The fence is valid in this namespace of this cluster only.
+            // The fence is valid only in this namespace of this cluster.
             .env("HOLDFAST_ENDPOINTS", self.endpoints)
             .env("HOLDFAST_CREDENTIAL", credential)
             .env("HOLDFAST_NAMESPACE", credential::namespace(&self.args.call.namespace))
             .env("HOLDFAST_LOCK", self.held.name())
             .env("HOLDFAST_FENCE", grant.token.to_string())
             .env("HOLDFAST_SLOT", slot.unwrap_or_else(|| grant.slot.to_string()))
-            // That of an outer lock does not belong to this one.
+            // Do not inherit the period of an outer lock.
             .env_remove("HOLDFAST_PERIOD")
             .envs(self.period.map(|period| ("HOLDFAST_PERIOD", period)))
             .stdin(news)

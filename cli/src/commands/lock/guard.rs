@@ -1,17 +1,17 @@
 //! `holdfast __guard`: runs the command of `holdfast lock`, and ends it before the lock is lost.
 //!
-//! The holder of the lock tells the guard (`news.rs`) until when it holds it. When that time comes near
-//! without further news, the command and all its descendants get a SIGTERM, and then a SIGKILL. So it makes
-//! no difference whether the holder was killed, stopped or cut off.
+//! The lock's holder keeps telling the guard (`news.rs`) when the lock expires. If that time approaches without an
+//! update, the command and all its descendants get SIGTERM, then SIGKILL. This works whether the holder was killed,
+//! suspended or partitioned.
 //!
 //! Invariants:
 //! - Time is read from CLOCK_BOOTTIME. A command whose time is up is not started.
-//! - The guard writes nothing while the command runs: a full or closed pipe would stop it.
-//! - The guard has its own process group, out of reach of the terminal's signals. At a terminal, the command
-//!   is in that of the holder, so that it is treated as any other command.
-//! - If the guard is killed, the kernel kills the command, and the holder its descendants.
+//! - The guard writes nothing while the command runs, because a full or closed pipe would stop it.
+//! - The guard has its own process group, so terminal signals do not reach it. At a terminal, the command runs in the
+//!   holder's group, so that it behaves like any other command.
+//! - If the guard is killed, the kernel kills the command, and the holder kills the command's descendants.
 //!
-//! After a freeze of the whole machine, the command may run for a moment. Only fences protect against that.
+//! After the whole machine was frozen, the command may run briefly without the lock. Only fences protect against that.
 
 use std::ffi::OsString;
 use std::io;
@@ -29,10 +29,10 @@ use super::processes::{self, Descendants};
 use super::signals::{self, Caught, Signals};
 use crate::output::{Code, Exit, Failure, Outcome};
 
-/// Longest time between two looks at the clock. Timers do not run while the machine is suspended.
+/// Longest time between two checks of the clock. Timers do not run while the machine is suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
-/// How long before the end the command is killed. The cluster gives the lock away a hundredth of the ttl
-/// and 10 ms after the end at the earliest.
+/// How long before the local expiry the command is killed. The cluster reassigns the lock no sooner than 1 % of the ttl
+/// plus 10 ms after that expiry.
 const KILL_BEFORE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
@@ -61,7 +61,7 @@ pub(crate) struct GuardedArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// What is to happen to the command.
+/// What should happen to the command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Run,
@@ -70,7 +70,7 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// For a lock that is held until this time since boot.
+    /// Returns the current phase for a lock that is held until `until`, a time since boot.
     pub(super) fn now(until: Duration, notice: Duration) -> Phase {
         match until.saturating_sub(BootTime::now().since_boot()) {
             left if left <= KILL_BEFORE => Phase::Kill,
@@ -87,7 +87,7 @@ pub(crate) async fn run(args: &GuardArgs) -> Outcome<Exit> {
 
 async fn watch(args: &GuardArgs) -> io::Result<Exit> {
     let descendants = Descendants::adopt(args.group)?;
-    // A service manager signals all processes of a unit at once; the command needs its guard to the end.
+    // A service manager signals all processes of a unit at once, but the guard must outlive the command.
     let _survived = Signals::catch()?;
     let mut children = signal(SignalKind::child())?;
     let (mut news, stdin) = Receiver::open()?;
@@ -104,7 +104,7 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
         .spawn()?;
     let command = Pid::from_child(&command);
     let (mut code, mut is_told) = (None, false);
-    // What an interrupted command leaves running is its unfinished work, and has until this time to end.
+    // Processes left by an interrupted command are its unfinished work. They have until `orphans_until` to exit.
     let (mut is_interrupted, mut orphans_until) = (false, None);
     loop {
         tokio::select! {
@@ -122,7 +122,7 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
         }
         match Phase::now(until, notice) {
             Phase::Kill => {
-                // Before the search for the others, which takes time on a busy machine.
+                // Kill the command first, because finding its descendants is slow on a busy machine.
                 if code.is_none() {
                     processes::send(command, Signal::KILL);
                 }
@@ -151,7 +151,7 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
     }
 }
 
-/// `holdfast __guarded`: becomes the command, which the kernel kills when the guard ends
+/// `holdfast __guarded`: executes the command, after asking the kernel to kill it when the guard exits
 /// (PR_SET_PDEATHSIG, prctl(2)).
 pub(crate) fn become_command(args: &GuardedArgs) -> Outcome<Exit> {
     set_parent_process_death_signal(Some(Signal::KILL))

@@ -1,6 +1,6 @@
-//! `holdfast lock NAME -- COMMAND`: gets the lock, has the command run (`command.rs`), and releases the lock.
+//! `holdfast lock NAME -- COMMAND`: acquires the lock, runs the command (`command.rs`), and releases the lock.
 //!
-//! Invariant: the lock is released only after the command has ended, also if the guard was killed.
+//! Invariant: the lock is released only after the command has ended, even if the guard was killed.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::{processes, show_line};
 use crate::cluster::{Connection, connect};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output};
 
-/// After this time in the queue, a note says that the lock is waited for.
+/// After this time in the queue, a "waiting for lock" note is printed.
 const QUIET_MAX: Duration = Duration::from_secs(2);
 /// How long a caller that does not run its command tries to leave the queue, or to release the lock.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ pub(super) struct Holder<'a> {
     pub(super) connection: &'a Connection,
     pub(super) args: &'a LockArgs,
     pub(super) name: &'a str,
-    /// With `--once-per`.
+    /// Set with `--once-per`.
     pub(super) period: Option<Period>,
     pub(super) output: Output,
 }
@@ -63,7 +63,7 @@ impl Holder<'_> {
         };
         let interrupt = Signal::INT.as_raw();
         if exit.number() == signals::exit_code(interrupt) && signals.has_seen_ctrl_c() {
-            // A shell stops its script or loop only if the signal itself has ended its child.
+            // A shell stops its script or loop only if its child was ended by the signal itself.
             connect::close(&self.connection.client).await;
             signal_hook::low_level::emulate_default_handler(interrupt)
                 .map_err(processes::failure)?;
@@ -71,11 +71,11 @@ impl Holder<'_> {
         Ok(exit)
     }
 
-    /// Holds the lock and, with `--once-per`, has recorded the period.
+    /// Acquires the lock and, with `--once-per`, records the period.
     async fn acquire(&self, signals: &mut Signals) -> Result<HeldLock, Skip> {
         let Some(period) = &self.period else { return self.hold(signals).await?.ok_or(Skip::Busy) };
         let record = signals.unless(Record::open(self.connection, self.name, period)).await??;
-        // Do not wait for the end of a run that makes this one needless.
+        // If this period already has a run, do not wait for it to finish.
         if let Some(run) = signals.unless(record.find(self.connection)).await?? {
             return Err(Skip::AlreadyRun(run));
         }
@@ -99,12 +99,12 @@ impl Holder<'_> {
             Ok(Err(skip)) => skip,
             Err(caught) => caught.into(),
         };
-        // Otherwise the lock is free when its ttl has passed.
+        // If this fails, the lock expires after its ttl.
         let _ = timeout(LEAVE_MAX, held.release()).await;
         Err(skip)
     }
 
-    /// Holds the lock with enough time left to start the command; `None` after `--wait`.
+    /// Acquires the lock with enough time left to start the command. Returns `None` once `--wait` has passed.
     async fn hold(&self, signals: &mut Signals) -> Result<Option<HeldLock>, Skip> {
         let (lock, interrupted) = (self.lock(), Notify::new());
         let until = self.args.wait().and_then(|wait| Instant::now().checked_add(wait));
@@ -121,7 +121,7 @@ impl Holder<'_> {
             Err(caught) => {
                 interrupted.notify_one();
                 let leaving = async { holding.await.ok()??.release().await.ok() };
-                // Otherwise the place in the queue goes when its ttl has passed.
+                // If this fails, the place in the queue expires after its ttl.
                 let _ = timeout(LEAVE_MAX, leaving).await;
                 Err(caught.into())
             }
@@ -149,10 +149,11 @@ impl Holder<'_> {
         }
     }
 
-    /// Waits until that time, if there is one, or until it is interrupted.
+    /// Waits until `until`, if given, or until interrupted.
     async fn wait(&self, until: Option<Instant>, interrupted: &Notify) {
         let mut is_noted = self.args.quiet;
-        // A timer is not ready at once, and a caller that does not wait must not stand in line before others.
+        // Check the clock first: even an expired timer is not ready at once, and a caller that does not wait must not
+        // join the queue.
         while until.is_none_or(|until| Instant::now() < until) {
             tokio::select! {
                 () = interrupted.notified() => return,
@@ -180,7 +181,7 @@ impl Holder<'_> {
             && let Err(error) = held.release().await
         {
             match error.reason() {
-                // Taken away since the last renewal.
+                // The lease was ended after its last renewal.
                 Some("LEASE_LOST") => ended = Ended::Lost,
                 _ => self
                     .output

@@ -24,9 +24,9 @@ use once::Period;
 
 pub(crate) use args::LockArgs;
 
-/// Carries out `holdfast lock …`.
+/// Runs `holdfast lock …`.
 pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
-    // Before anything that takes time: the period is the one in which cron fired.
+    // Read the clock before anything slow, so that the period is the one in which cron fired.
     let period = args.once_per.map(|length| Period::at(Timestamp::now(), length));
     args.check()?;
     let connection = Connection::open(&args.call, output).await?;
@@ -47,13 +47,14 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
 
 /// The command line that shows a lock.
 pub(crate) fn show_line(name: &str) -> String {
-    // Behind `--`, the name would be a command to run.
+    // `--` cannot escape the name, because it would turn the name into a command to run.
     let name =
         if name.starts_with('-') { shell::option("--lock", name) } else { shell::word(name) };
     format!("holdfast lock show {name}")
 }
 
-/// Ends the leases of the holders, so that they learn of it. A lease that is used for more stays.
+/// Releases a lock by ending its holders' leases, so that they notice. A lease that is also used for something else is
+/// kept.
 async fn release(
     connection: &Connection,
     name: &str,
@@ -101,7 +102,7 @@ fn free(name: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! A line for copying names the lock, and does nothing else.
+    //! Tests that a copyable command only names the lock and does nothing else.
     use super::*;
 
     #[test]

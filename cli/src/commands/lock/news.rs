@@ -1,7 +1,8 @@
-//! What the holder of a lock tells its guard.
+//! Messages from a lock's holder to its guard.
 //!
-//! The socket between them is the guard's standard input, so that the command inherits no descriptor of ours. The
-//! first message carries the caller's standard input, for the command (SCM_RIGHTS, unix(7)). Lines follow.
+//! The socket between them is the guard's standard input, so that the command inherits no extra descriptor. The first
+//! message passes the caller's standard input for the command (SCM_RIGHTS, unix(7)). Further messages are lines of
+//! text.
 
 use std::io::{self, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
@@ -24,15 +25,15 @@ const ONE_DESCRIPTOR_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
 pub(super) enum News {
     /// The lock is held until this time since boot.
     Until(Duration),
-    /// The holder has got a signal.
+    /// The holder has received a signal.
     Signal(Caught),
 }
 
-/// The holder's end.
+/// The holder's end of the socket.
 pub(super) struct Sender(UnixStream);
 
 impl Sender {
-    /// Also returns the standard input for the guard.
+    /// Opens the socket. Also returns the standard input for the guard.
     pub(super) fn open() -> io::Result<(Sender, OwnedFd)> {
         let (ours, theirs) = UnixStream::pair()?;
         let (stdin, mut space) = (io::stdin(), [MaybeUninit::uninit(); ONE_DESCRIPTOR_BYTES]);
@@ -40,12 +41,12 @@ impl Sender {
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
         sendmsg(&ours, &[IoSlice::new(b"\n")], &mut control, SendFlags::empty())?;
-        // A stopped guard must not stop the renewals.
+        // A suspended guard must not block the renewals.
         ours.set_nonblocking(true)?;
         Ok((Sender(ours), theirs.into()))
     }
 
-    /// Returns false if the guard has ended, or has not read for long.
+    /// Sends a message. Returns false if the guard has exited or has not read for a long time.
     pub(super) fn tell(&mut self, news: &News) -> bool {
         let line = match news {
             News::Until(at) => format!("until {}\n", at.as_nanos()),
@@ -57,11 +58,11 @@ impl Sender {
     }
 }
 
-/// The guard's end.
+/// The guard's end of the socket.
 pub(super) struct Receiver(Lines<BufReader<tokio::net::UnixStream>>);
 
 impl Receiver {
-    /// Also returns the standard input for the command.
+    /// Opens the guard's end. Also returns the standard input for the command.
     pub(super) fn open() -> io::Result<(Receiver, OwnedFd)> {
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         let mut space = [MaybeUninit::uninit(); ONE_DESCRIPTOR_BYTES];

@@ -1,13 +1,13 @@
-//! `holdfast lock --once-per`: the record of the periods in which the command was started.
+//! `holdfast lock --once-per`: records the periods in which the command was started.
 //!
-//! The record is object state. The object `once-per/NAME` has one key for each recent period, such as
+//! The record is stored as object state. The object `once-per/NAME` has one key for each recent period, such as
 //! `2027-01-31T14:00:00Z/1h`. The caller that creates the key, under its fence, runs the command.
 //!
 //! Invariants:
 //! - The key is created before the command starts, so a period never has two runs.
-//! - Only one caller creates a key, also if several hold the lock at the same time.
-//! - Periods are compared for equality, and forgotten in the order of their writes. So a clock that is far off
-//!   neither blocks other periods nor stays in the record.
+//! - Only one caller creates a key, even if several hold the lock at the same time.
+//! - Periods are compared only for equality, and are evicted in write order. So a badly wrong clock does not block
+//!   other periods, and its entries do not stay in the record.
 //! - Periods of different lengths do not affect each other.
 
 use std::cmp::Reverse;
@@ -23,12 +23,12 @@ use crate::cluster::{Connection, connect};
 use crate::output::{Code, Failure, Outcome};
 
 const CLASS: &str = "once-per";
-/// Periods of one length that are kept. A clock that lags by more repeats runs. A clock that was ahead by less has
-/// run periods early, and they are skipped when they come.
+/// Number of periods kept for each length. A clock that lags by more periods than this repeats runs. A clock that was
+/// ahead by fewer has run those periods early, so they are skipped when their time comes.
 const PERIODS_MAX: usize = 16;
 /// Pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How many pauses the holder of a busy lock gets to record the period.
+/// How many pauses to wait for the holder of a busy lock to record the period.
 const LOOKS_MAX: u32 = 10;
 
 /// One period, by this machine's clock.
@@ -45,14 +45,14 @@ pub(super) struct Record<'a> {
     period: &'a Period,
 }
 
-/// Who started the command in a period. The fields are empty if other programs wrote the key.
+/// The caller that started the command in a period. The fields are empty if another program wrote the key.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Run {
     pub(super) host: String,
     pid: u32,
     fence: String,
-    /// By the clock of that host.
+    /// The start time, by that host's clock.
     started: String,
 }
 
@@ -64,7 +64,7 @@ impl Period {
         Period { key: format!("{start}/{length}"), length }
     }
 
-    /// For a caller that may have recorded the period, and has not started the command.
+    /// The error for a caller that may have recorded the period but has not started the command.
     pub(super) fn wasted(&self, code: Code, what: &str) -> Failure {
         Failure::new(code, format!("the command was not started, and {what}"))
             .help("other callers skip a recorded period; to run the command now, leave out --once-per")
@@ -89,7 +89,7 @@ impl<'a> Record<'a> {
         Ok(found.map(|value| Run::read(&value.bytes)))
     }
 
-    /// As [`Record::find`], but waits a moment: a caller that started at the same time may be about to record it.
+    /// Like [`Record::find`], but waits briefly, because a concurrent caller may be about to record the run.
     pub(super) async fn find_soon(&self, connection: &Connection) -> Outcome<Option<Run>> {
         for _ in 0..LOOKS_MAX {
             if let Some(run) = self.find(connection).await? {
@@ -100,7 +100,7 @@ impl<'a> Record<'a> {
         Ok(None)
     }
 
-    /// Records the period for this caller, or returns the run of another one. Tries while the lock is held.
+    /// Records the period for this caller, or returns another caller's run. Retries while the lock is held.
     pub(super) async fn claim(&self, held: &HeldLock) -> Outcome<Option<Run>> {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let run = Run {
@@ -118,7 +118,7 @@ impl<'a> Record<'a> {
                 created.inspect_err(|error| is_in_doubt |= error.applied() == Applied::Unknown)
             };
             let error = match created.await {
-                // The fence identifies this caller's write, also that of an attempt without an answer.
+                // The fence identifies this caller's write, even one from an unanswered attempt.
                 Ok(created) => return Ok((created.value != run).then(|| Run::read(&created.value))),
                 Err(error) => error,
             };
@@ -135,7 +135,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Makes room for this period.
+    /// Evicts the oldest periods to make space for this one.
     async fn forget_oldest(&self, held: &HeldLock) -> Result<(), Error> {
         let suffix = format!("/{}", self.period.length);
         let mut others = self.state.list(self.object).await?;
@@ -156,7 +156,7 @@ impl Run {
 
 #[cfg(test)]
 mod tests {
-    //! Where periods begin, and how they are spelt. The keys are stored, so they must not change.
+    //! Tests of period boundaries and keys. The keys are stored, so they must not change.
     use super::*;
 
     #[test]

@@ -1,9 +1,9 @@
-//! How the holder of a lock and its guard start, find and end the processes of the command.
+//! How a lock's holder and its guard start, find and end the command's processes.
 //!
 //! Invariants:
-//! - A process that was below this one before the command started gets no signal, nor do its descendants. A shell
-//!   leaves such a child behind for `2> >(logger)`.
-//! - A process group gets a signal only if it is not the caller's, and all its members belong to the command.
+//! - A descendant that existed before the command started (a *stranger*) is never signalled, nor are its descendants. A
+//!   shell leaves such a child behind for `2> >(logger)`.
+//! - A process group is signalled only if it is not the caller's, and all its members belong to the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::CommandExt as _;
@@ -22,22 +22,22 @@ use crate::system::Stat;
 
 /// Pause before killing again: a process may have forked in the meantime.
 const KILL_EVERY: Duration = Duration::from_millis(5);
-/// How many of the newest process ids are checked in one round of a chase. More would take longer than a fork.
+/// How many of the newest pids are checked in one round of `chase`. Checking more would take longer than a fork.
 const CHASED_MAX: i32 = 16;
-/// Ends a chase on a machine where other programs fork all the time.
+/// Limits `chase` on a machine where other programs fork constantly.
 const CHASE_ROUNDS_MAX: u32 = 32;
 
-/// The processes of the command: those that appear below this one.
+/// The command's processes: all new descendants of this process.
 pub(super) struct Descendants {
     me: i32,
     callers_group: i32,
-    /// The id and start of each process that was there before.
+    /// The pid and start time of each process that existed before the command.
     strangers: BTreeSet<(i32, u64)>,
-    /// A group that only strangers are in. It also identifies their later orphans.
+    /// A process group that contains only pre-existing processes. It also identifies their later orphans.
     strangers_group: Option<i32>,
 }
 
-/// What `/proc/PID/stat` says.
+/// The relevant fields of `/proc/PID/stat`.
 struct Process {
     pid: i32,
     parent: i32,
@@ -46,8 +46,8 @@ struct Process {
 }
 
 impl Descendants {
-    /// Makes descendants whose parent ends children of this process, so that they are still found. The command will
-    /// be in `command_group`, or in a new group if that is 0.
+    /// Makes this process adopt its orphaned descendants, so that they can still be found. The command will run in
+    /// `command_group`, or in a new group if that is 0.
     pub(super) fn adopt(command_group: i32) -> io::Result<Descendants> {
         set_child_subreaper(Some(getpid()))?;
         let mut this = Descendants {
@@ -67,7 +67,7 @@ impl Descendants {
     pub(super) async fn kill(&self) -> io::Result<()> {
         while reap(|_, _| ())? {
             self.chase();
-            // Without strangers, a child that /proc hides is the command's, too.
+            // If there were no earlier children, a child hidden from /proc must belong to the command too.
             if !self.send(Signal::KILL)? && !self.strangers.is_empty() {
                 break;
             }
@@ -80,7 +80,7 @@ impl Descendants {
     pub(super) fn send(&self, signal: Signal) -> io::Result<bool> {
         let (ours, others) = self.search()?;
         let mut groups: BTreeSet<i32> = ours.iter().map(|it| it.group).collect();
-        // For kill(2), the group 1 means every process.
+        // For kill(2), group 1 means every process.
         groups.retain(|group| *group > 1 && *group != self.callers_group);
         for other in &others {
             groups.remove(&other.group);
@@ -94,10 +94,10 @@ impl Descendants {
         Ok(!ours.is_empty())
     }
 
-    /// Kills the newest processes of the command, until none is forked in the meantime.
+    /// Kills the command's newest processes, until no new one has been forked.
     ///
-    /// A chain of processes that fork and exit outruns a search of all processes. A signal to its group stops it,
-    /// unless that group is the caller's or each process starts another one.
+    /// A chain of processes that fork and exit outruns a scan of all processes. Signalling its group would stop it, but
+    /// not if that group is the caller's or each process starts a new group.
     fn chase(&self) {
         let mut checked = 0;
         for _ in 0..CHASE_ROUNDS_MAX {
@@ -147,10 +147,11 @@ impl Descendants {
 }
 
 impl Process {
-    /// `None` if it has ended, or if `pid` is the id of a further thread.
+    /// Returns `None` if the process has exited, or if `pid` is the id of a non-main thread.
     fn read(pid: i32) -> Option<Process> {
         let stat = Stat::read(pid)?;
-        // Such a thread has no exit signal. Its id is not among the strangers, but a signal to it hits its process.
+        // A non-main thread has no exit signal. Its id is not listed as pre-existing, but a signal to it hits its
+        // process.
         if stat.field(38) == Some(-1) {
             return None;
         }
@@ -158,7 +159,7 @@ impl Process {
     }
 }
 
-/// The process id that the kernel gave out last (proc_loadavg(5)).
+/// The pid that the kernel assigned last (proc_loadavg(5)).
 fn newest_pid() -> Option<i32> {
     fs::read_to_string("/proc/loadavg").ok()?.split_ascii_whitespace().nth(4)?.parse().ok()
 }
@@ -167,10 +168,11 @@ fn own_group() -> Option<i32> {
     Process::read(Pid::as_raw(Some(getpid()))).map(|me| me.group)
 }
 
-/// The process group for the command: that of this process if it has a terminal, otherwise 0 for a new one.
+/// The process group for the command: this process's group if it has a terminal, otherwise 0 for a new group.
 ///
-/// Under cron or a service manager, this group is orphaned. The guard's child would end that for as long as it
-/// runs, and at its exit the kernel hangs up on a newly orphaned group that has a stopped member (_exit(2)).
+/// Under cron or a service manager, this process's group is orphaned. It would stop being orphaned while the guard's
+/// child runs in it. When that child exits, the kernel sends SIGHUP to the newly orphaned group if it has a stopped
+/// member (_exit(2)).
 pub(super) fn group_for_command() -> i32 {
     fs::File::open("/dev/tty").ok().and_then(|_| own_group()).unwrap_or(0)
 }
@@ -182,7 +184,7 @@ pub(super) fn this_program() -> Command {
     command
 }
 
-/// Collects the children that have ended, each with its exit code; returns whether others still run.
+/// Reaps exited children and reports their exit codes. Returns whether any children still run.
 pub(super) fn reap(mut ended: impl FnMut(Pid, u8)) -> io::Result<bool> {
     loop {
         match wait(WaitOptions::NOHANG) {
@@ -203,10 +205,10 @@ pub(super) fn send(pid: Pid, signal: Signal) {
 }
 
 fn send_with(kill: fn(Pid, Signal) -> Result<(), Errno>, pid: Pid, signal: Signal) {
-    // An error says that it has ended, or that it has become another user's, which no signal reaches.
+    // An error means that the process has exited, or now belongs to another user and cannot be signalled.
     let _ = kill(pid, signal);
     if signal == Signal::TERM {
-        // A stopped process would not notice.
+        // A stopped process would not handle the signal.
         let _ = kill(pid, Signal::CONT);
     }
 }
@@ -219,7 +221,7 @@ pub(super) fn failure(error: io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! What counts as a process.
+    //! Tests of what counts as a process.
     use super::*;
 
     // L3: at a terminal, a logger was killed through the id of its newest thread.

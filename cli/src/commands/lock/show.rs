@@ -1,4 +1,4 @@
-//! `holdfast lock list` and `holdfast lock show`: who holds a lock, and who waits for it.
+//! `holdfast lock list` and `holdfast lock show`: the holders and waiters of locks.
 
 use std::time::UNIX_EPOCH;
 
@@ -103,7 +103,7 @@ fn slot_name(lock: &LockUse, slot: u32) -> String {
     }
 }
 
-/// A lock for scripts.
+/// A lock as JSON.
 fn lock_json(lock: &LockUse) -> Value {
     let holder = |(LockHolder { grant, remaining, .. }, user): &(LockHolder, LockUser)| {
         let mut json = user_json(user);
@@ -140,7 +140,7 @@ fn user_json(user: &LockUser) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! A node of an older release tells nothing about holders and waiters.
+    //! Tests with a node of an older release, which reports no details of holders and waiters.
 
     use holdfast_proto::v1 as proto;
 

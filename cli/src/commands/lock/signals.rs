@@ -10,14 +10,14 @@ use tokio::signal::unix::{self, SignalKind};
 
 /// The signals that ask a process to end.
 pub(super) const ENDING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
-/// The signals that mean what the command makes of them.
+/// The signals whose meaning is up to the command.
 const OTHERS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 
 /// Catches the signals.
 pub(super) struct Signals {
-    /// They only wake the task.
+    /// Used only to wake the task.
     streams: Vec<unix::Signal>,
-    /// The signals with their senders, which tokio does not tell.
+    /// The signals with their senders, which tokio does not report.
     arrived: SignalsInfo<WithRawSiginfo>,
     has_seen_ctrl_c: bool,
 }
@@ -26,19 +26,19 @@ pub(super) struct Signals {
 #[derive(Clone, Copy)]
 pub(super) struct Caught {
     pub(super) signal: Signal,
-    /// It is a Ctrl-C or Ctrl-\, which the terminal has sent to the whole process group.
+    /// Whether it came from Ctrl-C or Ctrl-\, which the terminal sends to the whole process group.
     pub(super) is_typed: bool,
 }
 
 impl Signals {
-    /// Catches them from now on. An ignored signal (as under `nohup`) stays ignored, for the command too.
+    /// Starts catching the signals. An ignored signal (as under `nohup`) stays ignored, for the command too.
     pub(super) fn catch() -> io::Result<Signals> {
         let status = fs::read_to_string("/proc/self/status")?;
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
         let all = ENDING.into_iter().chain(OTHERS).map(Signal::as_raw);
         let caught = all.filter(|number| ignored & (1 << (number - 1)) == 0);
-        // First, because handlers run in the order of their registration.
+        // Register this first, because handlers run in registration order.
         let arrived = SignalsInfo::new(caught.clone())?;
         let streams = caught.map(|number| unix::signal(SignalKind::from_raw(number)));
         Ok(Signals {
@@ -77,7 +77,7 @@ impl Signals {
     fn take(&mut self) -> Option<Caught> {
         let info = self.arrived.pending().next()?;
         let signal = Signal::from_named_raw(info.si_signo)?;
-        // The codes of the kernel are positive, those of processes are not (sigaction(2)).
+        // `si_code` is positive only for signals from the kernel (sigaction(2)).
         let is_typed = info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal);
         self.has_seen_ctrl_c |= is_typed && signal == Signal::INT;
         Some(Caught { signal, is_typed })

@@ -10,10 +10,10 @@ use crate::commands::trust::seed;
 use crate::output::{Code, Failure, Outcome, Output, Table, shell};
 use crate::words::{clock_time, human};
 
-/// The longest time for which a line is valid.
+/// The longest time for which a join line is valid.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(3600);
 
-/// The command with which a node joins, and in a secured cluster its new join line.
+/// Returns the command with which a node joins and, in a secured cluster, a new join line.
 pub(super) async fn command(
     connection: &Connection,
     ttl: Duration,
@@ -78,7 +78,7 @@ pub(super) async fn revoke(connection: &Connection, id: u64, output: Output) -> 
     Ok(())
 }
 
-/// Admits names, or takes them out, and prints those that are admitted.
+/// Adds or removes admitted names, and prints the resulting list.
 pub(super) async fn admit(
     connection: &Connection,
     names: &[String],

@@ -1,4 +1,4 @@
-//! `holdfast members`: who belongs to the cluster, and changing that.
+//! `holdfast members`: lists and changes the members of the cluster.
 
 mod invite;
 
@@ -76,7 +76,7 @@ pub(crate) enum MembersVerb {
     },
 }
 
-/// Carries out `holdfast members …`.
+/// Runs `holdfast members …`.
 pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     match &args.verb {
@@ -127,13 +127,13 @@ async fn list(connection: &Connection, local: bool, output: Output) -> Outcome<(
     Ok(())
 }
 
-/// The role that a member has if the answering node is right about who leads.
+/// A member's role, based on the answering node's view of the leader.
 fn role(members: &Members, member: &Member) -> &'static str {
     let leads = member.leader || member.node_id == members.header.leader_id;
     member_role(leads, member.voter)
 }
 
-/// What a node has told the caller or another node; `None` if it answers neither.
+/// The applied index that a node reported to the caller or to another node. `None` if it answers neither.
 fn applied(node: &NodeView) -> Option<u64> {
     let reported = node.report.as_ref().map(|report| report.applied_index);
     node.status.as_ref().map(|status| status.applied_index).or(reported)
@@ -142,7 +142,7 @@ fn applied(node: &NodeView) -> Option<u64> {
 fn row(members: &Members, member: &Member, seen: &Assessment) -> Value {
     let node = seen.node(member.node_id);
     let applied = node.and_then(applied);
-    // Scripts expect a number: what the leader knows the node to have, or else 0.
+    // Scripts expect a number, so fall back to the leader's matched index for the node, or 0.
     let known = seen.reference.iter().flat_map(|status| &status.members);
     let matched = known.filter(|m| m.node_id == member.node_id).map(|m| m.matched_index).max();
     json!({
@@ -158,7 +158,7 @@ fn row(members: &Members, member: &Member, seen: &Assessment) -> Value {
     })
 }
 
-/// A member that was taken out.
+/// A member that was removed.
 struct Removed {
     name: String,
     endpoint: String,
@@ -166,7 +166,7 @@ struct Removed {
 }
 
 impl Removed {
-    /// Says so, and what became of its process if it was one of the local cluster.
+    /// Prints the removal and, for a node of the local cluster, what happened to its process.
     fn print(&self, retired: Option<PathBuf>, output: Output) {
         let left = counted(self.voters_left, "voter");
         let then = match &retired {
@@ -299,7 +299,7 @@ fn no_member(members: &Members, id: u64) -> Failure {
         .help(format!("its members are {}", names.join(", ")))
 }
 
-/// Moves the lead, and waits until the nodes know who has it.
+/// Transfers leadership, and waits until the nodes know the new leader.
 async fn lead(connection: &Connection, node: Option<NodeRef>, output: Output) -> Outcome<()> {
     let begin = Instant::now();
     let members = connection.call(connection.client.cluster().members()).await?;
@@ -341,7 +341,7 @@ async fn lead(connection: &Connection, node: Option<NodeRef>, output: Output) ->
 
 #[cfg(test)]
 mod tests {
-    //! The rows that scripts read.
+    //! Tests of the JSON rows.
 
     use super::*;
     use crate::cluster::status::testing::Scene;

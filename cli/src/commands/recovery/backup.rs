@@ -1,8 +1,8 @@
 //! `holdfast backup`.
 //!
-//! Invariant: a backup gets its name only when it is on the disk and has been read back. Only then are older
-//! ones deleted, and only those that this command has named for the same cluster. A stream gets a backup only then,
-//! too: a download may have to begin again.
+//! Invariant: a backup gets its final name only after it is on disk and has been read back. Only then are older backups
+//! deleted, and only those that this command named for the same cluster. Output to a stream also waits until then,
+//! because a download may have to restart.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -27,7 +27,7 @@ use crate::files::{Destination, Scratch, destination, dirs};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress};
 use crate::words::human;
 
-/// The time in the name of a backup: in UTC, so that names sort by age.
+/// The timestamp format in backup names. It uses UTC, so that names sort by age.
 const STAMP: &str = "%Y%m%dT%H%M%S%.3fZ";
 /// How much is written between two syncs, in bytes. One large sync would stall a node on the same disk.
 const SYNC_EVERY_BYTES: usize = 8 << 20;
@@ -74,7 +74,7 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
     };
     let to = named.map_or_else(|| Destination::regular(&args.to.join(name(args, &head))), Ok)?;
     let bytes = fs::metadata(&unnamed).map_err(|error| to.failed(&error))?.len();
-    // On another thread: the reader of a pipe may be slow.
+    // Use another thread, because the reader of a pipe may be slow.
     let to = tokio::task::spawn_blocking(move || to.deliver(&unnamed).map(|()| to)).await??;
     let (dir, path) = (args.to.as_path(), to.path());
     if let Some(connection) = connection.filter(|_| !args.local)
@@ -112,7 +112,7 @@ fn named(args: &BackupArgs, output: Output) -> Outcome<Option<Destination>> {
     if to.is_dir() && !is_dash(to) {
         return Ok(None);
     }
-    // It is not created: its disk may only be unmounted.
+    // Do not create the directory: its disk may just be unmounted.
     if args.keep.is_some() || to.to_string_lossy().ends_with('/') {
         return Err(Failure::new(Code::Usage, format!("{} is not a directory", to.display()))
             .help("create the directory, or name a file and leave out --keep"));
@@ -161,7 +161,7 @@ async fn of_directory(
     }
 }
 
-/// Writes and syncs the backup of a running cluster. If a node breaks off, it begins again at another one.
+/// Writes and syncs the backup of a running cluster. If the stream breaks, restarts on another node.
 async fn of_cluster(args: &BackupArgs, path: &Path, output: Output) -> Outcome<Connection> {
     let first = Connection::open(&args.call, output).await?.reading(args.local);
     let (mut connection, mut tried) = (first.clone(), Vec::new());
@@ -182,7 +182,7 @@ async fn of_cluster(args: &BackupArgs, path: &Path, output: Output) -> Outcome<C
     }
 }
 
-/// The inner error is that of a stream that has begun.
+/// Downloads a backup. The inner error means that the stream failed after it began.
 async fn download(
     connection: &Connection,
     path: &Path,
@@ -197,7 +197,7 @@ async fn download(
             Ok(None) => return sink.file.sync_all().map(Ok).map_err(failed),
             Err(error) => return Ok(Err(error)),
         };
-        // On another thread: this one has to answer the node's pings while a slow disk syncs.
+        // Use another thread, because this one must answer the node's pings while a slow disk syncs.
         let appending = tokio::task::spawn_blocking(move || {
             sink.append(&part.data, part.done_bytes, part.total_bytes).map(|()| sink)
         });
@@ -216,7 +216,8 @@ async fn other_node(args: &BackupArgs, cluster_id: &str, tried: &[u64]) -> Outco
     }))
 }
 
-/// Names the directory that holds the scratch directory, which for a stream is not where the backup goes.
+/// The error for a failed write. It names the scratch directory's parent, which for a stream differs from the
+/// destination.
 fn unwritten(unnamed: &Path, error: &io::Error) -> Failure {
     Failure::file("write the backup in", unnamed.ancestors().nth(2).unwrap_or(unnamed), error)
 }
@@ -229,10 +230,10 @@ struct Sink {
 }
 
 impl Sink {
-    /// Also returns the bar that shows how far it is.
+    /// Creates the file, and also returns its progress bar.
     fn create(path: &Path, output: Output) -> io::Result<(Sink, Progress)> {
         use std::os::unix::fs::OpenOptionsExt as _;
-        // It holds every secret that the cluster holds.
+        // A backup contains all of the cluster's secrets.
         let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         let (progress, how_far) = watch::channel((0, 0));
         let bar = Progress::bytes(output, "backing up", move || *how_far.borrow());
@@ -251,20 +252,20 @@ impl Sink {
     }
 }
 
-/// By the time of its data, which is long ago for a node that has been down. The age of local data is unknown,
-/// so its name must not sort among the others.
+/// Names a backup after the time of its data, which is old for a node that has been down. The age of local data is
+/// unknown, so its name must not sort among the others.
 fn name(args: &BackupArgs, head: &Head) -> String {
     let kind = if args.local { "local" } else { "holdfast" };
     let time = Timestamp::from_millisecond(head.unix_ms.cast_signed()).unwrap_or_default();
     format!("{kind}-{}{}", time.strftime(STAMP), ending(head))
 }
 
-/// A mark of the cluster, so that the backups of a new one displace no others.
+/// A suffix that identifies the cluster, so that a new cluster's backups do not displace another's.
 fn ending(head: &Head) -> String {
     format!("-{:08x}.backup", crc32fast::hash(head.cluster_id.as_bytes()))
 }
 
-/// Deletes the oldest backups, but never the new one, whatever the clock has done.
+/// Deletes the oldest backups, but never the new one, even if the clock was set back.
 fn prune(dir: &Path, head: &Head, new: &Path, keep: NonZeroUsize) -> io::Result<Vec<PathBuf>> {
     let (mut older, ending) = (Vec::new(), ending(head));
     for entry in fs::read_dir(dir)? {

@@ -1,4 +1,4 @@
-//! `holdfast recover`: compares the directories that have survived, and makes a new cluster of the best one.
+//! `holdfast recover`: compares the surviving data directories, and creates a new cluster from the best one.
 
 use std::env::temp_dir;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
     }
     let mut surveys = Vec::new();
     for dir in &args.dirs {
-        // One at a time: each takes the memory of a node.
+        // Open one at a time, because each takes as much memory as a node.
         let survey = |offline: Survivor| Ok(offline.survey().clone());
         surveys.push(read(dirs::data_dir(dir)?, output, survey).await?);
     }
@@ -122,7 +122,7 @@ async fn read<T: Send + 'static>(
     blocking(output, "reading the directory", read).await
 }
 
-/// Looks in the other directories for the bodies that the best one has lost.
+/// Searches the other directories for the bodies that the best one has lost.
 async fn borrow_bodies(
     args: &RecoverArgs,
     surveys: &[Survey],
@@ -180,7 +180,7 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
     let leader = match leader(&answers) {
         Some(leader) => Some(leader.header.node_id),
         None if answers.is_empty() => None,
-        // A follower is ready, so only this machine may be unable to reach the leader.
+        // A follower is ready, so the leader may be unreachable only from this machine.
         None => status::look(&probe).await.leader,
     };
     let Some(leader) = leader else { return Ok(()) };

@@ -58,7 +58,7 @@ pub(crate) async fn run(args: &RestoreArgs, output: Output) -> Outcome<Exit> {
 /// Restores a backup into a scratch directory.
 pub(super) async fn verify(file: &Path, scratch: &Scratch, output: Output) -> Outcome<Head> {
     let (Input { file, name }, data_dir) = (open(file)?, scratch.path().join("restored"));
-    // That cluster never gives out a number.
+    // The scratch cluster never issues a number, so the clock can be trusted.
     let restore = move || recovery::restore_from(file, name.as_ref(), &data_dir, Clock::Trusted);
     Ok(blocking(output, "verifying", restore).await?.0)
 }

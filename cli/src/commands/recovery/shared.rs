@@ -22,7 +22,7 @@ impl ClockArgs {
     }
 }
 
-/// Does work that blocks, with a sign of life meanwhile.
+/// Runs blocking work while showing a progress indicator.
 pub(super) async fn blocking<T: Send + 'static>(
     output: Output,
     doing: &str,

@@ -1,9 +1,9 @@
-//! `holdfast state import --from-buildbot-sql URL` and `holdfast state export --to-buildbot-sql URL`: rows from
-//! and into the SQL database of a Buildbot master.
+//! `holdfast state import --from-buildbot-sql URL` and `holdfast state export --to-buildbot-sql URL`: copies rows from
+//! and to a Buildbot master's SQL database.
 //!
-//! What speaks SQL is the Python package, since SQLAlchemy is where Buildbot is: `python -m
-//! holdfast.buildbot.sql` turns a database into an export and back. So a database comes in as a file does, and
-//! is checked as one.
+//! The Python package does the SQL, because SQLAlchemy is installed wherever Buildbot is. `python -m
+//! holdfast.buildbot.sql` converts a database to an export and back. A database is thus imported and checked like a
+//! file.
 
 use std::env;
 use std::ffi::OsString;
@@ -21,16 +21,16 @@ use crate::cluster::Connection;
 use crate::files::input::Replay;
 use crate::output::{Audience, Code, Exit, Failure, Outcome, Output, Progress};
 
-/// What the package says that it did.
+/// The Python package's report.
 #[derive(Debug, Deserialize)]
 struct Written {
     /// How many rows were not in the database, or had another value there.
     written: u64,
-    /// How many change sources are in groups, which Buildbot knows nothing of.
+    /// How many change sources are in groups, which Buildbot does not support.
     ungrouped: u64,
 }
 
-/// Takes in all rows of a database.
+/// Imports all rows of a database.
 pub(super) async fn import(connection: &Connection, url: &str, output: Output) -> Outcome<Exit> {
     let mut file = aside()?;
     let out = file.try_clone().map_err(|error| no_room(&error))?;
@@ -81,7 +81,7 @@ pub(super) async fn export(
     Ok(Exit::Done)
 }
 
-/// A file without a name, for what is on its way.
+/// Creates an unnamed temporary file for the rows in transit.
 fn aside() -> Outcome<File> {
     tempfile::tempfile().map_err(|error| no_room(&error))
 }
@@ -133,7 +133,7 @@ impl Python {
     }
 }
 
-/// The one that is named, else the one of the environment that the command is installed in, else any.
+/// Picks the interpreter: the named one, else the one in this command's environment, else any.
 fn interpreter(named: Option<OsString>, exe: io::Result<PathBuf>) -> OsString {
     if let Some(named) = named.filter(|named| !named.is_empty()) {
         return named;
@@ -144,7 +144,7 @@ fn interpreter(named: Option<OsString>, exe: io::Result<PathBuf>) -> OsString {
 
 #[cfg(test)]
 mod tests {
-    //! Which interpreter is taken.
+    //! Tests of the choice of interpreter.
     use super::*;
 
     #[test]

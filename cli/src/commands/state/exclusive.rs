@@ -1,8 +1,8 @@
-//! `holdfast state create --exclusive --exec CMD`: a command makes the value, in one place of the cluster at a
-//! time.
+//! `holdfast state create --exclusive --exec CMD`: creates a value with a command that only one caller in the cluster
+//! runs at a time.
 //!
-//! The command is run by `sh`. What it writes to its standard output is the value; it finds the token of its
-//! right in `HOLDFAST_TOKEN`. If the right is lost it is told to end (SIGTERM), and killed when it does not.
+//! `sh` runs the command, and its standard output becomes the value. `HOLDFAST_TOKEN` holds the token of its right to
+//! create. If the right is lost, the command gets SIGTERM, and is killed if it does not exit.
 
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::cluster::Connection;
 use crate::output::{Code, Failure, Outcome};
 use crate::words::{human, parse_duration};
 
-/// How long a command may take to end when it is told to.
+/// How long a command may take to exit after SIGTERM.
 const END_WITHIN: Duration = Duration::from_secs(2);
 
 /// The flags of `state create --exclusive`.
@@ -38,15 +38,15 @@ pub(crate) struct ExclusiveArgs {
     pub(crate) wait: Duration,
 }
 
-/// Why the command made no value.
+/// Why the command produced no value.
 enum Unmade {
-    /// What people see.
+    /// The error to show to the user.
     Failed(Failure),
     /// The right to create was lost meanwhile.
     Lost,
 }
 
-/// The value of a key, or if there is none the one that the command makes.
+/// Returns the value of a key. If the key has no value, creates one with the command.
 pub(crate) async fn create(
     connection: &Connection,
     (object, key): (i64, &str),
@@ -65,7 +65,7 @@ pub(crate) async fn create(
         Err(ExclusiveError::Call(error)) if error.reason() == Some("CREATION_LOST") => Some(error),
         Err(ExclusiveError::Call(error)) => return Err(connection.explain(&error).await),
     };
-    // Mostly because somebody else has written the value.
+    // The usual cause is that another client wrote the value.
     if let Some(value) = connection.call(state.get(object, key)).await? {
         let (value, mod_revision, revision) = (value.bytes, value.mod_revision, value.revision);
         return Ok(Created { created: false, value, mod_revision, revision });
@@ -112,7 +112,8 @@ async fn make(command: &str, creator: Creator, raw: bool) -> Result<Vec<u8>, Unm
     Ok(bytes)
 }
 
-/// The output of the command and how it ended; `None` as soon as that is more than a value and a newline.
+/// Returns the command's output and exit status, or `None` as soon as the output exceeds the largest value plus a
+/// newline.
 async fn run(child: &mut Child) -> std::io::Result<Option<(Vec<u8>, ExitStatus)>> {
     let mut bytes = Vec::new();
     if let Some(stdout) = child.stdout.take() {
@@ -124,15 +125,15 @@ async fn run(child: &mut Child) -> std::io::Result<Option<(Vec<u8>, ExitStatus)>
     Ok(Some((bytes, child.wait().await?)))
 }
 
-/// Tells a command to end, and waits until it has.
+/// Terminates a command and waits for it to exit.
 async fn end(child: &mut Child) {
     let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     if let Some(pid) = pid {
-        // Our own child that has not been waited for; an error says that it has ended.
+        // The child has not been reaped, so its pid is still valid. An error means that it has exited.
         let _ = kill_process(pid, Signal::TERM);
     }
     if tokio::time::timeout(END_WITHIN, child.wait()).await.is_err() {
-        // The same.
+        // An error again means that it has exited.
         let _ = child.kill().await;
     }
 }
@@ -140,6 +141,6 @@ async fn end(child: &mut Child) {
 fn failed(what: String, cause: String) -> Unmade {
     let failure = Failure::new(Code::CommandFailed, what);
     Unmade::Failed(
-        failure.cause(cause).help("nothing was created; the next process in line may try"),
+        failure.cause(cause).help("nothing was created; the next waiting process may try"),
     )
 }

@@ -1,4 +1,4 @@
-//! `holdfast state`: values of objects, byte for byte.
+//! `holdfast state`: reads and writes the values of objects, byte for byte.
 
 mod args;
 mod buildbot_sql;
@@ -39,7 +39,7 @@ enum Condition {
     Fence(AnyFence),
 }
 
-/// Carries out `holdfast state …`.
+/// Runs `holdfast state …`.
 pub(crate) async fn run(args: &StateArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let done = carry_out(&connection, &args.verb, output).await;
@@ -78,7 +78,7 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
         }
         StateVerb::Del { object, key } => key_of(object, key).delete().await,
         StateVerb::Watch { object, key, from_revision } => {
-            // An object that is not there yet can be watched too.
+            // An object that does not exist yet can be watched too.
             let prefix = format!("state/{object}/{key}");
             watch::watch(connection, &prefix, *from_revision, output).await
         }
@@ -92,7 +92,7 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
             buildbot_sql::import(connection, url, output).await
         }
         StateVerb::Import { file, from_buildbot_sql: None } => {
-            // Without a file there is a database: the command line has been checked.
+            // Argument validation ensures that there is either a file or a database.
             let file = file.as_deref().unwrap_or(Path::new("-"));
             transfer::import(connection, file, output).await
         }
@@ -256,7 +256,7 @@ fn item(object: &ObjectName, key: &str, bytes: &[u8], mod_revision: u64) -> Valu
 
 #[cfg(test)]
 mod tests {
-    //! What scripts rely on, to the letter.
+    //! Tests of the exact output that scripts rely on.
     use super::*;
 
     #[test]

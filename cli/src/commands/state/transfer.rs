@@ -1,8 +1,8 @@
 //! `holdfast state export` and `holdfast state import`: all rows of a namespace with their ids, as a file of JSON
 //! lines.
 //!
-//! An import reads the whole file before it sends anything, so that a damaged one changes nothing, and then sends
-//! it in parts that can each be repeated: one that broke off is taken up again by running it anew.
+//! An import reads the whole file before it sends anything, so a damaged file changes nothing. It then sends the rows
+//! in idempotent batches, so an interrupted import can be resumed by running it again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufReader, BufWriter, Write};
@@ -19,11 +19,11 @@ use crate::files::{Destination, Input, value_file};
 use crate::output::{Audience, Code, Exit, Failure, Outcome, Output};
 use crate::words::ObjectName;
 
-/// Most rows that one call takes in.
+/// Maximum number of rows in one import call.
 const ROWS_MAX: usize = 1000;
-/// Size at which a call is closed, in bytes of names and values; the cluster takes twice that.
+/// A batch is sent once its names and values reach this many bytes. The cluster accepts twice that.
 const BYTES_MAX: usize = 1 << 20;
-/// What holds of every import that ended early.
+/// The hint for an import that ended early.
 const GO_ON: &str = "earlier lines may have been imported; run the command again to continue";
 
 /// Writes all rows to a file, or to stdout.
@@ -41,7 +41,7 @@ pub(crate) async fn export(
     Ok(Exit::Done)
 }
 
-/// Writes all rows; returns how many they are, and the revision that they are true at.
+/// Writes all rows. Returns their count and their revision.
 pub(super) async fn write(
     connection: &Connection,
     out: impl Write,
@@ -67,7 +67,7 @@ pub(super) async fn write(
     Ok((counts, revision))
 }
 
-/// Takes in all rows of a file, or of stdin.
+/// Imports all rows from a file or stdin.
 pub(crate) async fn import(connection: &Connection, from: &Path, output: Output) -> Outcome<Exit> {
     let input = Input::open(from)?;
     let (name, mut file) = (input.name.clone(), input.replayable()?);
@@ -86,7 +86,7 @@ pub(crate) async fn import(connection: &Connection, from: &Path, output: Output)
     Ok(Exit::Done)
 }
 
-/// Takes in values that somebody wrote down, and makes their objects.
+/// Imports handwritten values, and creates their objects.
 async fn import_values(
     connection: &Connection,
     mut file: Replay,
@@ -123,15 +123,15 @@ async fn import_values(
     Ok(Exit::Done)
 }
 
-/// What an import was, and did.
+/// The summary of an import.
 pub(super) struct Imported {
     pub(super) head: Head,
     pub(super) counts: Counts,
-    /// How many rows were not there before.
+    /// How many rows were new.
     pub(super) written: u64,
 }
 
-/// Takes in all rows of a file, called `name` for people.
+/// Imports all rows of a file, which messages call `name`.
 pub(super) async fn import_rows(
     connection: &Connection,
     mut file: Replay,
@@ -152,7 +152,7 @@ pub(super) async fn import_rows(
     Ok(Imported { head, counts, written })
 }
 
-/// What an import did, for people.
+/// The text summary of an import.
 pub(super) fn imported_text(counts: &Counts, written: u64) -> String {
     let there = counts.total() - written;
     format!("imported  {written} rows, {there} were there already ({counts})")
@@ -174,12 +174,12 @@ fn damaged(name: &str, bad: &Bad) -> Failure {
         .field("line", line)
 }
 
-/// Rows on their way into the cluster.
+/// Batches rows for import.
 struct Batches<'a> {
     connection: &'a Connection,
     state: State,
     name: &'a str,
-    /// The rows of the next call, and their lines.
+    /// The rows of the next call, and their line numbers.
     rows: Vec<Row>,
     lines: Vec<u64>,
     bytes: usize,
@@ -227,7 +227,7 @@ impl<'a> Batches<'a> {
         }
     }
 
-    /// A row that contradicts one that is there; both are named.
+    /// The error for a row that conflicts with an existing one. It names both.
     fn conflict(&self, fields: &BTreeMap<String, String>, lines: &[u64]) -> Failure {
         let field = |name: &str| fields.get(name).map_or("?", String::as_str);
         let nth = field("nth").parse().ok().and_then(|nth: usize| lines.get(nth));
@@ -241,7 +241,7 @@ impl<'a> Batches<'a> {
             .field("line", line)
     }
 
-    /// Says of which lines an error is.
+    /// Adds the affected line numbers to an error.
     fn place(&self, failure: Failure, lines: &[u64]) -> Failure {
         let place = match lines {
             [] => return failure,
@@ -253,9 +253,9 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// As the cluster counts it.
+/// A row's size, as the cluster counts it.
 fn row_bytes(row: &Row) -> usize {
-    /// What it adds for each row.
+    /// The fixed overhead per row.
     const ROW_BYTES: usize = 40;
     ROW_BYTES
         + match row {

@@ -5,14 +5,14 @@ use serde::de::IgnoredAny;
 use crate::files::{Input, input};
 use crate::output::{Code, Failure, Outcome, bytes_line};
 
-/// Most bytes of a value that a table shows.
+/// Maximum number of a value's bytes shown in a table.
 const SHOWN_MAX: usize = 60;
-/// How `state` stores a value that is no JSON.
+/// The hint for storing a value that is not JSON.
 const RAW: &str = "--raw stores any bytes as they are";
 /// The largest value, in bytes.
 pub(super) const VALUE_BYTES_MAX: u64 = 1 << 20;
 
-/// The value of the command line; `-` stands for stdin.
+/// Reads a value given on the command line. `-` means stdin.
 pub(crate) fn read_value(text: &str, raw: bool) -> Outcome<Vec<u8>> {
     let bytes = match text {
         "-" => read_stdin()?,
@@ -22,7 +22,7 @@ pub(crate) fn read_value(text: &str, raw: bool) -> Outcome<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Refuses what is not JSON, unless it may be anything.
+/// Refuses a value that is not JSON, unless `raw` is set.
 pub(crate) fn check_value(bytes: &[u8], raw: bool) -> Outcome<()> {
     if raw { Ok(()) } else { check_json(bytes, RAW) }
 }
@@ -35,13 +35,13 @@ fn read_stdin() -> Outcome<Vec<u8>> {
     }
 }
 
-/// The newline that a shell's `echo` adds is no part of a value.
+/// Strips the trailing newline that a shell's `echo` adds.
 pub(super) fn without_newline(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.pop_if(|last| *last == b'\n');
     bytes
 }
 
-/// The refusal of a value that was not read to its end.
+/// The error for a value that was too large to read completely.
 pub(super) fn too_large(name: &str) -> Failure {
     input::too_large(name, None, VALUE_BYTES_MAX)
         .help("nothing was written; a stored object may be larger: holdfast object save FILE")
@@ -54,7 +54,7 @@ pub(crate) fn check_json(bytes: &[u8], alternative: &str) -> Outcome<()> {
         let what = format!("the value is not JSON: {}", shown(bytes));
         Err(Failure::new(Code::NotJson, what).cause(cause).help(format!("{help}; {alternative}")))
     };
-    // JSON is UTF-8 (RFC 8259, section 8.1), and this parser looks at it only where it has to.
+    // JSON must be UTF-8 (RFC 8259, section 8.1), but this parser checks that only where it has to.
     let text = match holdfast_proto::text::decode(bytes) {
         Ok(text) => text,
         Err(cause) => return refused(cause, "write JSON as UTF-8".to_owned()),
@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(read_value("NaN", true).unwrap(), b"NaN");
     }
 
-    /// A string with such a byte was stored as JSON, and no reader could read it.
+    /// Regression: a string with invalid UTF-8 was stored as JSON, and no reader could parse it.
     #[test]
     fn json_is_utf8() {
         let failure = check_value(b"\"\xff\"", false).unwrap_err();

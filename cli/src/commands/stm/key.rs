@@ -4,24 +4,24 @@ use holdfast_client::stm::{Key, KeyError, Part};
 
 use crate::output::{Code, Failure};
 
-/// The key of a variable: a Python literal, or else the text that it is.
+/// Parses a variable's key as a Python literal, or else as a plain string.
 ///
-/// A word that looks like a number is one only if it is spelt as that number is printed. `7` and `1.5` are
-/// numbers; `007`, `1.10` and `12e4567` are refused, because they may be names that would collide with others.
-/// The same holds inside a tuple.
+/// A word that looks like a number is accepted only in the number's canonical form. `7` and `1.5` are numbers. `007`,
+/// `1.10` and `12e4567` are refused, because they may be names that would collide with others. The same applies inside
+/// a tuple.
 pub(super) fn parse_key(word: &str) -> Result<Key, String> {
     let key = word.parse().map_err(|error: KeyError| error.to_string())?;
     check_numbers(word).map(|()| key)
 }
 
-/// The key that a text begins with, and what is behind it.
+/// Parses the key at the start of a text, and returns it with the remaining text.
 pub(super) fn split_key(text: &str) -> Result<(Key, &str), String> {
     let (key, rest) = Key::split_from(text).map_err(|error| error.to_string())?;
     check_numbers(&text[..text.len() - rest.len()])?;
     Ok((key, rest))
 }
 
-/// Checks a key that has been read: the word itself, or each part of a tuple that is not in quotes.
+/// Checks the numbers in a parsed key: the word itself, or each unquoted part of a tuple.
 fn check_numbers(key: &str) -> Result<(), String> {
     if !key.starts_with('(') {
         return check_number(key, |text| format!(" (\"{text}\" in a shell)"));
@@ -63,7 +63,7 @@ pub(super) fn bad_key(why: String) -> Failure {
 mod tests {
     use super::*;
 
-    /// Different names that look like numbers were the same key.
+    /// Regression: different names that look like numbers became the same key.
     #[test]
     fn keys_are_numbers_only_as_numbers_are_printed() {
         for word in ["7", "-7", "1.5", "7.0", "1e999", "True", "None", "balance", "'007'", "7a"] {
@@ -97,7 +97,7 @@ mod tests {
         assert!(split_key("007 1").is_err());
     }
 
-    /// `('v', 1.10)` was the key `('v', 1.1)`.
+    /// Regression: `('v', 1.10)` became the key `('v', 1.1)`.
     #[test]
     fn numbers_in_tuples_are_checked_too() {
         for word in ["('v', 1.1)", "( 7 ,-2.5,)", "('1.10', b\"007\")", r"('\', 1.10, ', None)"] {

@@ -32,7 +32,7 @@ pub(crate) use args::StmArgs;
 /// More than any script needs: 4,096 keys of 1 KiB twice, and 8 MiB of values.
 const SCRIPT_BYTES_MAX: u64 = 32 << 20;
 
-/// Carries out `holdfast stm …`.
+/// Runs `holdfast stm …`.
 pub(crate) async fn run(args: &StmArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let done = carry_out(&connection, &args.verb, output).await;
@@ -131,7 +131,7 @@ fn writer(connection: &Connection) -> Store {
     connection.client.stm().with_budget(connection.client.call_timeout())
 }
 
-/// The revision of a commit, or why it was not carried out.
+/// Commits, and returns the revision or a user-facing error.
 async fn commit(connection: &Connection, plan: Plan) -> Outcome<Result<u64, Conflict>> {
     let mut commit = writer(connection).prepare(plan);
     let committed = async {
@@ -315,7 +315,7 @@ fn row(variable: &Variable) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! What scripts rely on, to the letter, and what they may say.
+    //! Tests of the exact output that scripts rely on, and of the accepted input.
     use super::*;
 
     fn key(word: &str) -> Key {

@@ -6,11 +6,11 @@ use super::key::{bad_key, split_key};
 use crate::commands::state::value::check_json;
 use crate::output::{Code, Failure, Outcome};
 
-/// Most characters of a bad step that an error repeats.
+/// Maximum number of characters of a bad step that an error quotes.
 const QUOTED_MAX: usize = 200;
 const STEPS: &str = "steps are: expect KEY VERSION, expect KEY absent, put KEY JSON, del KEY";
 
-/// What the steps of a script come to.
+/// Builds a plan from the steps of a script.
 pub(super) fn plan<'a>(steps: impl Iterator<Item = &'a str>) -> Outcome<Plan> {
     let mut plan = Plan::new();
     for (number, step) in (1..).zip(steps.map(without_comments)) {
@@ -30,7 +30,7 @@ pub(super) fn plan<'a>(steps: impl Iterator<Item = &'a str>) -> Outcome<Plan> {
     Ok(plan)
 }
 
-/// A comment ends with its line, also in an argument that has several.
+/// Strips comments. A comment ends with its line, even in a multi-line argument.
 fn without_comments(step: &str) -> &str {
     let mut step = step.trim();
     while step.starts_with('#') {
@@ -83,7 +83,7 @@ mod tests {
         word.parse().unwrap()
     }
 
-    /// Both were answered with "committed", and wrote nothing.
+    /// Regression: both cases printed "committed" but wrote nothing.
     #[test]
     fn no_step_is_lost_in_a_comment_and_one_is_needed() {
         assert_eq!(plan(["# a\r# b\ndel x"].into_iter()), Ok(Plan::new().delete(key("x"))));

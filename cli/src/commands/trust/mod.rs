@@ -1,7 +1,7 @@
-//! `holdfast trust`: securing a cluster, and replacing its CA.
+//! `holdfast trust`: secures a cluster, and replaces its CA.
 //!
-//! Both close the connection that asks for them, so the answer may be lost. The command therefore writes the new
-//! files first, and is done when the cluster accepts one of them.
+//! Both operations close the requesting connection, so the answer may be lost. The command therefore writes the new
+//! files first, and is done once the cluster accepts one of them.
 
 pub(super) mod seed;
 
@@ -93,7 +93,7 @@ async fn renew(args: &TrustArgs, dir: &Path, wants_seed: bool, output: Output) -
     let trust = connection.client.trust();
     let all = connection.call(trust.list()).await?.credentials;
     if wants_seed {
-        // First, because a cluster with older nodes refuses it.
+        // Do this first, because a cluster with older nodes refuses it.
         connection.call(trust.change_seed(None, &change.members, &[])).await?;
     }
     let stored = seed::stored(&connection).await?;
@@ -162,7 +162,8 @@ impl Change {
         std::fs::rename(&next, path).map_err(|error| Failure::file("rename", &next, &error))
     }
 
-    /// A stream gets only the final credential. Until it has, that is in a directory which nothing else removes.
+    /// Secures the cluster, and writes only the final credential to a stream. Until then, it is kept in a directory
+    /// that nothing else removes.
     async fn secure_to_stream(&self, client: &Client, destination: &Destination) -> Outcome<()> {
         let private = std::fs::Permissions::from_mode(0o700);
         let dir =
@@ -170,7 +171,7 @@ impl Change {
         let dir =
             dir.map_err(|error| Failure::file("write in", &std::env::temp_dir(), &error))?.keep();
         let path = dir.join(file_name(FIRST_ADMIN));
-        // This fails if a credential has to stay, and the error then names it.
+        // Removing the directory fails if a credential must be kept, and the error then names that file.
         self.secure(client, &path).await.inspect_err(|_| drop(std::fs::remove_dir(&dir)))?;
         destination.deliver(&path).map_err(|failure| {
             failure.help(format!(
@@ -181,7 +182,7 @@ impl Change {
         std::fs::remove_dir_all(&dir).map_err(|error| Failure::file("remove", &dir, &error))
     }
 
-    /// Also makes a new seed, if there is a path for it.
+    /// Replaces the CA. Also creates a new seed, if given a path for it.
     async fn renew(
         &self,
         client: &Client,

@@ -19,7 +19,7 @@ pub(super) const FILE: &str = "seed";
 /// The name that a cluster gives its first credential.
 pub(super) const FIRST_ADMIN: &str = "admin";
 
-/// Writes the files of a cluster that does not exist yet.
+/// Writes the files for a cluster that does not exist yet.
 pub(super) fn new(dir: &Path, named: &[String], output: Output) -> Outcome<()> {
     let (endpoints, list) = match named {
         [] => (vec![endpoints::DEFAULT.to_owned()], "A:7480,B:7480,C:7480".to_owned()),
@@ -50,7 +50,7 @@ pub(super) fn new(dir: &Path, named: &[String], output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// The seed of the cluster; an invalid one without names if it cannot have one.
+/// Returns the cluster's seed. If the cluster cannot have one, returns an invalid seed without names.
 pub(crate) async fn stored(connection: &Connection) -> Outcome<v1::GetSeedResponse> {
     if credential::chosen().is_none() {
         return Ok(Default::default());

@@ -1,8 +1,9 @@
-//! Which browser may see the page. Every user of the machine can connect to the proxy.
+//! Decides which browser may see the page, since every user of the machine can connect to the proxy.
 //!
-//! The model: a link works once, and gives a browser a secret path and a cookie. A request needs both. The path alone
-//! shows in the address bar and the history. The cookie alone would reach every server on this host, because cookies
-//! ignore ports (RFC 6265, section 8.5); so it is restricted to the path, which those servers do not know.
+//! A link works once, and gives the browser a secret path and a cookie. A request needs both. The path alone is not
+//! enough, because it shows in the address bar and the history. Cookies ignore ports (RFC 6265, section 8.5), so an
+//! unrestricted cookie would reach every server on this host. It is therefore restricted to the path, which those
+//! servers do not know.
 //!
 //! Invariant: the link in a browser's arguments, which other users can read, expires after [`ARGUMENT_LIFE`].
 
@@ -17,14 +18,14 @@ const ARGUMENT_LIFE: Duration = Duration::from_secs(20);
 
 pub(super) struct Access {
     path: String,
-    /// As `name=value`.
+    /// The cookie, as `name=value`.
     cookie: String,
     /// The paths of the links that are still unused.
     terminal: Option<String>,
     browser: Option<(String, Instant)>,
 }
 
-/// What a link gives.
+/// What a browser gets for redeeming a link.
 pub(super) struct Pass {
     /// Where the page is.
     pub(super) path: String,
@@ -48,11 +49,11 @@ impl Access {
         self.browser.insert((link(), now + ARGUMENT_LIFE)).0.clone()
     }
 
-    /// Uses a link up.
+    /// Redeems a link, which invalidates it.
     pub(super) fn redeem(&mut self, path: &str, now: Instant) -> Option<Pass> {
         let printed = self.terminal.take_if(|link| is_secret(path.as_bytes(), link));
         let passed = self.browser.take_if(|(link, _)| is_secret(path.as_bytes(), link));
-        // With Strict, a link that is clicked on another site would lead to the page without the cookie.
+        // With Strict, a link clicked on another site would open the page without the cookie.
         let cookie = format!("{}; Path={}; HttpOnly; SameSite=Lax", self.cookie, self.path);
         (printed.is_some() || passed.is_some_and(|(_, end)| now <= end))
             .then(|| Pass { path: self.path.clone(), cookie })
@@ -62,7 +63,7 @@ impl Access {
         is_secret(path.as_bytes(), &self.path)
     }
 
-    /// Whether the cookie is in these `Cookie` headers, among those of the other servers on this host.
+    /// Whether these `Cookie` headers contain the cookie. They may also contain cookies of other servers on this host.
     pub(super) fn has_cookie<'a>(&self, headers: impl Iterator<Item = &'a [u8]>) -> bool {
         let mut cookies = headers.flat_map(|header| header.split(|byte| *byte == b';'));
         cookies.any(|cookie| is_secret(cookie.trim_ascii(), &self.cookie))
@@ -77,7 +78,7 @@ fn secret() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
-/// Compares hashes, so that timing tells nothing about the secret.
+/// Compares hashes, so that timing reveals nothing about the secret.
 fn is_secret(shown: &[u8], secret: &str) -> bool {
     sha256(shown) == sha256(secret.as_bytes())
 }

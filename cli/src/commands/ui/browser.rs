@@ -6,12 +6,13 @@ use tokio::process::Command;
 
 use crate::output::Output;
 
-/// The commands to try, by the environment. `BROWSER` is a list with colons between, as xdg-open reads it.
+/// The commands to try, based on the environment. `BROWSER` is a colon-separated list, as for xdg-open.
 pub(super) fn commands(variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     if let Some(list) = variable("BROWSER") {
         return list.split(':').map(str::to_owned).collect();
     }
-    // Without a display xdg-open starts a text browser; over SSH the window would open on the wrong machine, or slowly.
+    // Without a display, xdg-open starts a text browser. Over SSH, the window would open on the wrong machine, or
+    // slowly.
     let has_display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY")).is_some();
     let is_here = has_display && variable("SSH_CONNECTION").is_none();
     is_here.then(|| "xdg-open".to_owned()).into_iter().collect()
@@ -37,9 +38,9 @@ pub(super) async fn open(commands: Vec<String>, link: String, output: Output) {
     }
 }
 
-/// A command with the link in place of `%s`, or else at its end. There is at least one word.
+/// Splits a command into at least one word, with the link in place of `%s` or else at the end.
 fn words(command: &str, link: &str) -> Vec<String> {
-    // The path of a program may have blanks, as those of Windows' browsers under WSL do.
+    // A program's path may contain spaces, like those of Windows browsers under WSL.
     let mut words: Vec<String> =
         match command.trim().is_empty() || std::path::Path::new(command).is_file() {
             true => vec![command.to_owned()],

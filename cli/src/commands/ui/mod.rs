@@ -1,9 +1,9 @@
-//! `holdfast ui`: the status page in a browser, which has no credential and does not trust the cluster's CA.
+//! `holdfast ui`: shows the status page in a browser, which has no credential and does not trust the cluster's CA.
 //!
 //! The command is a proxy on loopback. `access` decides which browser may use it, `nodes` fetches the page with the
 //! command's credential, and `browser` starts a browser. It runs until a signal ends it, and leaves nothing behind.
 //!
-//! Invariant: only a GET of the page reaches a node, and nothing of the browser's request but its query.
+//! Invariant: only a GET of the page reaches a node, and only the query is forwarded from the browser's request.
 
 mod access;
 mod browser;
@@ -33,7 +33,7 @@ use crate::system::environment;
 use access::Access;
 use nodes::Nodes;
 
-/// The pause after a failed accept, which mostly means that no file descriptor is left.
+/// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const USED_LINK: &str = "This link has been used or has expired: each link opens the page once, in one browser.\n\
@@ -133,7 +133,7 @@ async fn serve(proxy: Arc<Proxy>, stream: TcpStream) {
     // With a timer, hyper closes a connection that sends no request for 30 s.
     let mut server = http1::Builder::new();
     let served = server.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
-    // A browser that goes away is no error of ours.
+    // A browser that disconnects is not an error.
     let _gone = served.await;
 }
 
@@ -161,7 +161,8 @@ impl Proxy {
     }
 
     fn redeem(&self, request: &Parts) -> Response {
-        // Browsers and previews load a link before anybody has opened it. After a refusal, they load it again.
+        // Browsers and previews prefetch a link before the user opens it. If refused, they load it again when it is
+        // opened.
         if ["sec-purpose", "purpose", "x-purpose"]
             .iter()
             .any(|it| request.headers.contains_key(*it))
@@ -180,7 +181,7 @@ impl Proxy {
         (StatusCode::FORBIDDEN, text).into_response()
     }
 
-    /// Prints a link, unless the last one is still unused. So strangers cannot fill the terminal.
+    /// Prints a link, unless the last one is still unused, so that other users cannot flood the terminal.
     fn print_link(&self, note: &str) {
         let Some(link) = self.access().terminal_link() else { return };
         let url = self.url(&link);
@@ -198,7 +199,7 @@ impl Proxy {
     }
 }
 
-/// A value of a query.
+/// Percent-encodes a query value.
 fn encoded(value: &str) -> String {
     form_urlencoded::byte_serialize(value.as_bytes()).collect()
 }

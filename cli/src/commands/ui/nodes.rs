@@ -1,8 +1,8 @@
-//! Fetches the page from the node that answered last, or from another one if that fails or is slow.
+//! Fetches the page from the node that answered last, or from another if that node fails or is slow.
 //!
 //! Invariants:
-//! - Each request gets a new page or an error. Nothing is cached, so the page cannot stay green.
-//! - The token is sent only over TLS, to a node that has proved the CA of the same file.
+//! - Each request gets a fresh page or an error. Nothing is cached, so a stale page cannot show a healthy cluster.
+//! - The token is sent only over TLS, to a node verified against the CA in the same file.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -26,13 +26,13 @@ use crate::cluster::{Probe, credential, status};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::human;
 
-/// When the next node is asked too. A node that waits for a silent peer needs half of this time.
+/// Delay before the next node is asked too. A node that waits for an unresponsive peer needs half of this time.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
-/// How long one node may take, also a far one.
+/// Timeout for one node, even a distant one.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// How often the members are looked up again.
 const MEMBERS_EVERY: Duration = Duration::from_secs(30);
-/// Far above a page with the longest names.
+/// Far larger than a page with the longest names.
 const PAGE_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Nodes {
@@ -45,7 +45,7 @@ pub(super) struct Nodes {
 pub(super) struct Misses(Vec<(String, Miss)>);
 
 enum Miss {
-    /// Its release has no page.
+    /// The node's release has no status page.
     Old,
     Other(String),
 }
@@ -91,7 +91,7 @@ impl Nodes {
                 asking.spawn(async move { (ask(&endpoint, &target).await, endpoint) });
             }
             let Ok(next) = timeout_at(Instant::now() + NEXT_AFTER, asking.join_next()).await else {
-                // Now, because the browser may give up before another node has answered.
+                // Reorder now, because the browser may give up before another node answers.
                 self.order().sort_by_key(|other| Some(other) == latest.as_ref());
                 continue;
             };
@@ -152,7 +152,7 @@ async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
     if head.status == StatusCode::NOT_FOUND || starts_with(b"application/grpc") {
         return Err(Miss::Old);
     }
-    // Another node may know the token, or be further with its start.
+    // Another node may know the token, or may have finished starting.
     if head.status == StatusCode::UNAUTHORIZED || head.status.is_server_error() {
         let text = String::from_utf8_lossy(&body);
         let line = text.lines().next().filter(|_| starts_with(b"text/plain"));
@@ -167,14 +167,14 @@ async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
     Ok(page)
 }
 
-/// One request on a connection of its own, so that a broken one is never used again.
+/// Makes one request on a new connection, so that a broken one is never reused.
 async fn get(
     endpoint: &str,
     target: &str,
 ) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
     let stream = TcpStream::connect(endpoint).await?;
     stream.set_nodelay(true)?;
-    // Every node accepts this name, whichever one leads to it.
+    // Every node accepts this host name, regardless of the name used to reach it.
     let request = Request::get(format!("http://localhost{target}"));
     let (stream, request): (Box<dyn Transport>, _) = match credential::chosen() {
         None => (Box::new(stream), request),
@@ -192,7 +192,7 @@ async fn get(
     };
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-    // It ends with the sender. Its errors are those of the request.
+    // The connection task ends when the sender is dropped. Its errors are reported through the request.
     tokio::spawn(connection);
     let (head, body) = sender.send_request(request.body(Body::empty())?).await?.into_parts();
     Ok(Response::from_parts(head, to_bytes(Body::new(body), PAGE_BYTES_MAX).await?))

@@ -1,14 +1,13 @@
-//! What processes have used of the processor, as the kernel counts it.
+//! CPU time of processes, as reported by the kernel.
 
 use std::time::Duration;
 
 use crate::system::Stat;
 
-/// A tick of `/proc/PID/stat`, whatever the kernel's own timer does (USER_HZ, times(2)).
+/// The tick unit of `/proc/PID/stat`, independent of the kernel's timer (USER_HZ, times(2)).
 const TICK: Duration = Duration::from_millis(10);
 
-/// User and system time of a process since its start, in all of its threads, to 10 ms; none if it
-/// is gone.
+/// Total user and system time of all threads of a process, with 10 ms resolution. `None` if it has exited.
 pub(super) fn used(pid: u32) -> Option<Duration> {
     total(&Stat::read(pid)?)
 }

@@ -1,8 +1,7 @@
-//! Kills of the leader: how long no write is possible.
+//! The failover benchmark: measures how long writes are unavailable after the leader is killed.
 //!
-//! Each round kills the leader with SIGKILL and writes at once; the write is acknowledged when
-//! another node leads. Then the node is started again, and the next round begins when the cluster is
-//! whole.
+//! Each round kills the leader with SIGKILL and writes at once. The write is acknowledged once another node leads. The
+//! killed node is then restarted, and the next round begins when all nodes are healthy.
 
 use std::time::{Duration, Instant};
 
@@ -18,10 +17,10 @@ use crate::output::{Failure, Format, Outcome, Output};
 use crate::playground::local::nodes::{kill_quietly, leader_node, start_one};
 use crate::playground::local::ready::{not_back, until_healthy};
 
-/// How long the cluster may take to be whole again.
+/// How long the cluster may take to recover fully.
 const WHOLE_WITHIN: Duration = Duration::from_secs(30);
 
-/// So many rounds, or as many as there were until it was stopped.
+/// Runs the requested number of rounds, or until stopped.
 pub(super) async fn run(args: &BenchArgs, target: &Target, stop: &Stop) -> Outcome<Run> {
     let places = target.places.as_ref().ok_or_else(|| Failure::bug("no local cluster"))?;
     let mut callers = workload::callers(args, target, 1).await?;
@@ -29,7 +28,7 @@ pub(super) async fn run(args: &BenchArgs, target: &Target, stop: &Stop) -> Outco
     let mut measured = Measured::new();
     let begin = Instant::now();
     for _ in 0..args.rounds {
-        // A round is always ended: it leaves the cluster as whole as it found it.
+        // Stop only between rounds, so that no node is left down.
         if stop.is_requested() {
             break;
         }

@@ -1,7 +1,7 @@
-//! What came out: for people, for scripts, and as comma-separated values.
+//! Benchmark results as text, JSON and CSV.
 //!
-//! Times are microseconds in JSON and CSV, milliseconds in text. A cost is processor time by
-//! operation: of all processes of the cluster together, and of this one.
+//! Times are in microseconds in JSON and CSV, and in milliseconds in text. A cost is CPU time per operation, reported
+//! both for all cluster processes together and for this process.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use crate::files::Destination;
 use crate::output::{Outcome, Table, or_dash};
 use crate::words::{counted, human, millis};
 
-/// The percentiles that are told, with the longest; and what they are called.
+/// The reported percentiles and the maximum, with their labels.
 const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99_9", 0.999), ("max", 1.0)];
-/// The columns of a file of comma-separated values.
+/// The columns of a CSV file.
 const CSV_HEADER: &str = "workload,nodes,value_bytes,rate,clients,seconds,ops,errors,unfinished,\
                           ops_per_s,p50_us,p90_us,p99_us,p99_9_us,max_us,node_cpu_us_per_op,\
                           client_cpu_us_per_op";
 
-/// All figures of one command.
+/// All results of one command.
 #[derive(Debug)]
 pub(super) struct Report {
     args: BenchArgs,
@@ -32,7 +32,7 @@ pub(super) struct Report {
     pub(super) runs: Vec<Run>,
 }
 
-/// The figures of one number of clients.
+/// The results for one number of clients.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Run {
     clients: u32,
@@ -165,7 +165,7 @@ impl Report {
         Table::new(&header.concat(), rows)
     }
 
-    /// For scripts.
+    /// The report as JSON.
     pub(super) fn json(&self) -> Value {
         json!({
             "schema": "holdfast.bench/v1",
@@ -182,7 +182,7 @@ impl Report {
         })
     }
 
-    /// Adds the runs to a file; one that is new or empty gets a header.
+    /// Appends the runs to a CSV file. A new or empty file gets a header.
     pub(super) fn append_csv(&self, to: &Destination) -> Outcome<()> {
         let rows: String = self.runs.iter().map(|run| self.csv(run) + "\n").collect();
         to.append(&format!("{CSV_HEADER}\n"), &rows)
@@ -218,14 +218,14 @@ fn count(count: u64) -> f64 {
     count as f64
 }
 
-/// To a tenth, as a figure is worth.
+/// Rounds to one decimal place, since the results are no more precise than that.
 fn rounded(figure: f64) -> f64 {
     (figure * 10.0).round() / 10.0
 }
 
 #[cfg(test)]
 mod tests {
-    //! What people, scripts and spreadsheets read, to the letter.
+    //! Tests of the exact text, JSON and CSV output.
 
     use clap::{Args as _, Command, FromArgMatches as _};
 

@@ -1,9 +1,8 @@
-//! Who calls when, and what is measured.
+//! Schedules the benchmark's calls and measures them.
 //!
-//! The window that is measured begins after the warm-up. A closed loop counts what is answered
-//! within it. An open loop counts every call that was due within it: the window is followed by as
-//! long a time again for those that were not answered yet, and what is then still open counts as
-//! unfinished, with the time that it had waited.
+//! The measurement window begins after the warm-up. A closed loop counts the calls answered within the window. An open
+//! loop counts every call that was due within it, and waits one more window length for late answers. Calls still
+//! unanswered then count as unfinished, with their wait so far as their latency.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,19 +19,19 @@ use super::stop::Stop;
 use super::workload::{Caller, Failed};
 use crate::output::{Failure, Outcome};
 
-/// Longest latency that is told apart; a call ends before that.
+/// The highest latency that the histogram tracks. Calls time out before that.
 const LATENCY_MAX: Duration = Duration::from_secs(600);
 /// Three significant digits.
 const DIGITS: u8 = 3;
-/// How often whoever makes calls due looks whether it is over.
+/// How often the scheduler checks whether the run is over.
 const NAP_MAX: Duration = Duration::from_millis(50);
 
-/// How one number of clients is measured.
+/// The parameters for measuring one number of clients.
 #[derive(Debug, Clone)]
 pub(super) struct Step {
     pub(super) warm_up: Duration,
     pub(super) duration: Duration,
-    /// Calls a second in an open loop; none for a closed one.
+    /// Calls per second in an open loop, or `None` for a closed loop.
     pub(super) rate: Option<u32>,
     /// The processes of the cluster, if they are known.
     pub(super) processes: Option<Vec<u32>>,
@@ -41,7 +40,7 @@ pub(super) struct Step {
 /// What was measured.
 #[derive(Debug, Clone)]
 pub(super) struct Measured {
-    /// Of the calls that succeeded, and of those unfinished, in microseconds.
+    /// Latencies of successful and unfinished calls, in microseconds.
     pub(super) latency_us: Histogram<u64>,
     /// Calls that succeeded.
     pub(super) ops: u64,
@@ -49,11 +48,11 @@ pub(super) struct Measured {
     pub(super) errors: BTreeMap<&'static str, u64>,
     /// Calls of an open loop that were due and not answered.
     pub(super) unfinished: u64,
-    /// How long was measured.
+    /// The length of the measurement.
     pub(super) elapsed: Duration,
-    /// What the cluster's processes used meanwhile, if they are known and none has gone.
+    /// CPU time used by the cluster's processes, if they are known and all still run.
     pub(super) nodes_cpu: Option<Duration>,
-    /// What this process used meanwhile.
+    /// CPU time used by this process.
     pub(super) client_cpu: Option<Duration>,
 }
 
@@ -82,12 +81,12 @@ impl Measured {
     }
 }
 
-/// What all clients share. A std lock, held for the length of one entry.
+/// State shared by all clients. Its std lock is held only to record one call.
 #[derive(Debug)]
 struct Tally {
     begin: Instant,
     end: Instant,
-    /// Open loop: when what is open counts as unfinished.
+    /// In an open loop, the time at which unanswered calls count as unfinished.
     give_up: Instant,
     /// The run was stopped, or is over.
     over: AtomicBool,
@@ -116,10 +115,10 @@ impl Tally {
     }
 }
 
-/// Has the clients call for the length of the step, or until it is stopped; returns them.
+/// Runs the clients for the length of the step, or until stopped, and returns them.
 ///
 /// # Errors
-/// If no call succeeded, whatever the last one failed with.
+/// The last call's error, if no call succeeded.
 pub(super) async fn drive(
     callers: Vec<Caller>,
     step: &Step,
@@ -163,7 +162,7 @@ pub(super) async fn drive(
     tally.over.store(true, Ordering::Relaxed);
     let elapsed = measuring.elapsed();
     let (nodes_after, own_after) = (used(&step.processes), own());
-    // Whoever is still calling ends with that call.
+    // Each running client stops after its current call.
     collect(&mut running, &mut finished).await;
     let (mut measured, failure) = tally.lock().clone();
     measured.elapsed = elapsed;
@@ -185,12 +184,12 @@ async fn wait_until(instant: Instant, stop: &Stop) {
 
 async fn collect(running: &mut JoinSet<Caller>, finished: &mut Vec<Caller>) {
     while let Some(ended) = running.join_next().await {
-        // A panic has ended this process already.
+        // A panic would already have ended this process.
         finished.extend(ended.ok());
     }
 }
 
-/// Calls again as soon as it is answered.
+/// Makes the next call as soon as the previous one is answered.
 async fn closed(mut caller: Caller, tally: Arc<Tally>) -> Caller {
     while !tally.is_over() {
         let called = Instant::now();
@@ -203,7 +202,7 @@ async fn closed(mut caller: Caller, tally: Arc<Tally>) -> Caller {
     caller
 }
 
-/// Calls when it is due, or as soon afterwards as the call before is answered.
+/// Makes each call when it is due, or as soon as the previous one is answered if that is later.
 async fn open(
     mut caller: Caller,
     mut dues: mpsc::UnboundedReceiver<Instant>,
@@ -227,7 +226,7 @@ async fn open(
     caller
 }
 
-/// When calls are due: the clients in turn, at even distances.
+/// Schedules calls at even intervals, rotating through the clients.
 #[derive(Debug, Clone, Copy)]
 struct Schedule {
     first: Instant,
@@ -236,13 +235,13 @@ struct Schedule {
 
 impl Schedule {
     fn due(&self, number: u64) -> Instant {
-        // In nanoseconds from the first one, so that no error adds up.
+        // Compute the offset from the first call, so that rounding errors do not accumulate.
         let nanos = u128::from(number) * 1_000_000_000 / u128::from(self.rate);
         self.first + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Tells the clients when their calls are due, until the window is over. On a thread of its own,
-    /// because the timers of an async runtime are as coarse as a fast call is long.
+    /// Tells the clients when their calls are due, until the window ends. Runs on its own thread, because async timers
+    /// are as coarse as the duration of a fast call.
     fn keep(&self, queues: &[mpsc::UnboundedSender<Instant>], tally: &Tally) {
         let mut next = queues.iter().cycle();
         for number in 0.. {
@@ -267,7 +266,7 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
-    //! What counts, and from when it is measured.
+    //! Tests of which calls count, and from when their latency is measured.
     use super::*;
 
     #[test]

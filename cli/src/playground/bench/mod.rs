@@ -1,20 +1,21 @@
-//! `holdfast bench`: how fast a cluster is, and what an operation costs.
+//! `holdfast bench`: measures a cluster's speed and the cost of an operation.
 //!
-//! `target` the cluster and its processes · `workload` what one call is · `load` who calls when, and
-//! what is measured · `failover` kills of the leader · `cpu` what processes used · `figures` what
-//! came out, as text, JSON and CSV.
+//! - `target`: the cluster and its processes.
+//! - `workload`: the calls to make.
+//! - `load`: scheduling and measurement.
+//! - `failover`: killing the leader.
+//! - `cpu`: CPU time of processes.
+//! - `figures`: results as text, JSON and CSV.
 //!
 //! # The model
-//! Clients are independent: each has connections and a session of its own, unless `--connections`
-//! makes them share some, as the tasks of one program do. In a *closed loop* each client
-//! makes its next call when the one before is answered; that measures what a cluster can do, but
-//! hides how long others would have had to wait meanwhile (coordinated omission). In an *open loop*
-//! (`--rate`) calls are due at fixed times, and each is measured from when it was due, however late
-//! its client came to make it.
+//! Each client has its own connections and session, unless `--connections` makes clients share them like the tasks of
+//! one program. In a *closed loop*, each client makes its next call when the previous one is answered. This measures
+//! peak throughput, but hides how long other calls would have waited (coordinated omission). In an *open loop*
+//! (`--rate`), calls are due at fixed times. Each is measured from its due time, even if it is sent late.
 //!
 //! # Invariants
-//! A call that failed is an error and no operation. Ctrl-C ends a run early with the figures so far
-//! and exit code 130. What was written is deleted again, or the whole cluster with it.
+//! A failed call counts as an error, not as an operation. Ctrl-C ends a run early with the results so far and exit code
+//! 130. Afterwards the written data, or the whole temporary cluster, is deleted.
 
 mod args;
 mod cpu;
@@ -37,7 +38,7 @@ use target::{Scratch, Target};
 
 pub(crate) use args::BenchArgs;
 
-/// Measures, and prints what came out.
+/// Runs the benchmark and prints the results.
 pub(crate) async fn run(args: &BenchArgs, output: Output) -> Outcome<Exit> {
     if cfg!(debug_assertions) {
         output.note("This build is not optimised. For real figures: cargo build --profile dist");
@@ -99,7 +100,7 @@ async fn measure_all(
     Ok(())
 }
 
-/// One number of clients; none if it was stopped before the first of them could call.
+/// Measures one number of clients. Returns `None` if stopped before the first call.
 async fn measure(
     args: &BenchArgs,
     target: &Target,

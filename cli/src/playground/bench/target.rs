@@ -1,4 +1,4 @@
-//! What is measured: a cluster that runs, or one that is made for it.
+//! The benchmark's target: a running cluster, or a temporary one.
 
 use std::path::PathBuf;
 
@@ -10,12 +10,12 @@ use crate::cluster::{Probe, endpoints, status};
 use crate::output::{Code, Failure, Outcome, Output};
 use crate::playground::local::up::{UpArgs, up};
 
-/// The files of a cluster that is thrown away. They lie with the data of other local clusters, not
-/// in the directory for temporary files: that may be memory, where a sync costs nothing.
+/// The files of a temporary cluster. They are stored next to other local clusters, because the temp directory may be in
+/// memory, where a sync costs nothing.
 #[derive(Debug)]
 pub(super) struct Scratch {
     pub(super) places: Places,
-    /// Deletes them when it goes.
+    /// Deletes the files when dropped.
     _dir: TempDir,
 }
 
@@ -38,14 +38,14 @@ pub(super) struct Target {
     pub(super) endpoints: Vec<String>,
     /// How many nodes vote.
     pub(super) nodes: usize,
-    /// Whether it goes away, so that nothing has to be tidied up in it.
+    /// Whether the cluster is temporary, so that its data needs no cleanup.
     pub(super) is_scratch: bool,
-    /// Where its files are, if it runs on this machine under our eyes.
+    /// The cluster's files, if it is a local cluster managed by this command.
     pub(super) places: Option<Places>,
 }
 
 impl Target {
-    /// Makes the cluster, or finds the one that runs.
+    /// Creates a temporary cluster, or finds the running one.
     pub(super) async fn open(
         args: &BenchArgs,
         scratch: Option<&Scratch>,
@@ -77,8 +77,7 @@ impl Target {
         Ok(Target { endpoints, nodes, is_scratch: false, places })
     }
 
-    /// The processes of the cluster, its network included; none if it does not run on this machine,
-    /// or not all of it is known.
+    /// The pids of the cluster, including its network process. `None` if the cluster is not local or some are unknown.
     pub(super) fn processes(&self) -> Option<Vec<u32>> {
         let cluster = LocalCluster::load(self.places.as_ref()?).ok()??;
         let nodes = cluster.nodes.iter().map(|node| node.pid());

@@ -1,4 +1,4 @@
-//! What one call is.
+//! The benchmark's workloads: what each call does.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::target::Target;
 use crate::cluster::{connect, credential};
 use crate::output::{Code, Failure, Outcome};
 
-/// The namespace of all that is written.
+/// The namespace for all benchmark data.
 const NAMESPACE: &str = "_bench";
 /// How long a call may take before it counts as failed.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const CLEAN_WITHIN: Duration = Duration::from_secs(10);
 const KEYS: u64 = 10;
 /// Reads for each write of the mixed workload.
 const READS_PER_WRITE: u64 = 3;
-/// Long enough that nobody loses a lease because the machine is busy.
+/// Long enough that no lease is lost on a busy machine.
 const LEASE: Duration = Duration::from_secs(60);
 
 /// One client, ready to call.
@@ -41,7 +41,7 @@ enum Kind {
     Object { store: ClusterStore, ids: Vec<Id>, value: Value },
 }
 
-/// Makes values of one size that all differ: one that is there already is not written again.
+/// Generates distinct values of one size, because an unchanged value is not written again.
 #[derive(Debug)]
 struct Value {
     bytes: usize,
@@ -49,7 +49,7 @@ struct Value {
     seed: u64,
 }
 
-/// So many clients, each connected and with a session. They take the connections in turn.
+/// Creates `count` clients, each connected and with a session. Connections are assigned round-robin.
 pub(super) async fn callers(args: &BenchArgs, target: &Target, count: u32) -> Outcome<Vec<Caller>> {
     let connections = args.connections.map_or(count, |wanted| wanted.min(count));
     let clients: Vec<Client> = (0..connections).map(|index| client(target, index)).collect();
@@ -65,7 +65,7 @@ pub(super) async fn callers(args: &BenchArgs, target: &Target, count: u32) -> Ou
 }
 
 fn client(target: &Target, index: u32) -> Client {
-    // Spread over the nodes, as the masters of a site are; each soon finds the leader.
+    // Spread the clients over the nodes, like the masters of a site. Each soon finds the leader.
     let mut endpoints = target.endpoints.clone();
     let shift = usize::try_from(index).unwrap_or(0) % endpoints.len().max(1);
     endpoints.rotate_left(shift);
@@ -89,7 +89,7 @@ async fn caller(
             let object = state.get_object_id(&name, "bench").await?;
             let reads_per_write = if workload == Workload::Mixed { READS_PER_WRITE } else { 0 };
             let value = Value::of(value_bytes);
-            // So that there is something to read, and a session to write with.
+            // Create a value to read, and a session for writes.
             state.set(object, &key(0), value.number(u64::MAX)).await?;
             Kind::State { state, object, value, reads_per_write }
         }
@@ -98,7 +98,7 @@ async fn caller(
             let holder = loop {
                 match LeaseHolder::open(&client, &name, &Instance::random(), LEASE).await? {
                     Opened::Granted(holder) => break holder,
-                    // A run that was killed left it behind.
+                    // A killed run left this lease behind.
                     Opened::HeldBy(held) => {
                         client.masters().set_state(held.master, false).await?;
                     }
@@ -108,7 +108,7 @@ async fn caller(
         }
         Workload::Stm => {
             let value = Value::of(value_bytes);
-            // A commit counts as failed when a call does, and not before.
+            // Give a commit as much time as any other call.
             let store = client.stm().with_budget(CALL_MAX);
             let mut variables = Vec::new();
             for number in 0..KEYS {
@@ -183,7 +183,7 @@ pub(super) enum Failed {
     Call(Error),
     /// A store failed.
     Store(Box<persistence::Error>),
-    /// It was answered, and not as it had to be.
+    /// The call returned an unexpected answer.
     Wrong(&'static str),
 }
 
@@ -211,7 +211,7 @@ impl From<persistence::Error> for Failed {
 }
 
 impl Failed {
-    /// As people see it.
+    /// Converts this to a user-facing error.
     pub(super) fn failure(&self) -> Failure {
         match self {
             Self::Call(error) => connect::failure(error),
@@ -224,8 +224,8 @@ impl Failed {
     }
 }
 
-/// Ends the clients' sessions and leases, and deletes what they wrote unless the cluster goes away.
-/// What cannot be deleted is left: a run that ended is not spoilt by that.
+/// Ends the clients' sessions and leases, and deletes their data unless the cluster is temporary. A failure to delete
+/// does not fail the run.
 pub(super) async fn clean_up(callers: Vec<Caller>, is_scratch: bool) {
     let clients: Vec<Client> = callers.iter().map(|caller| caller.client.clone()).collect();
     let mut cleaning = JoinSet::new();
@@ -275,7 +275,7 @@ impl Value {
         Value { bytes: usize::try_from(bytes).unwrap_or(usize::MAX), seed: seed() }
     }
 
-    /// A JSON string of exactly the size, another one for each number and run.
+    /// Returns a JSON string of exactly the configured size, unique for each number and run.
     fn number(&self, number: u64) -> Vec<u8> {
         let distinct = format!("\"{:016x}{number:016x}", self.seed);
         let mut value = distinct.into_bytes();

@@ -1,4 +1,4 @@
-//! Act two: the leader is killed while a client writes; nothing acknowledged is lost.
+//! Act two: the leader is killed while a client writes, and no acknowledged write is lost.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,9 +18,9 @@ use crate::words::{measured, millis, node_name};
 const WRITES: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How the kill went.
+/// The result of the kill.
 pub(super) struct Killed {
-    /// Who was killed.
+    /// The node that was killed.
     pub(super) node: u64,
     new_leader: Option<u64>,
     took: Duration,
@@ -51,7 +51,7 @@ impl Killed {
     }
 }
 
-/// Writes, kills the leader, writes on, and reads everything back.
+/// Writes, kills the leader, keeps writing, and reads everything back.
 pub(super) async fn run(places: &Places, endpoints: &[String]) -> Outcome<Killed> {
     let connection = Connection::to(endpoints.to_vec(), NAMESPACE, TIMEOUT);
     let state = connection.client.state();

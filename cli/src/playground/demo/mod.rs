@@ -1,9 +1,8 @@
-//! `holdfast demo`: the main job in ten seconds, on a cluster that is thrown away afterwards.
+//! `holdfast demo`: shows the main features in ten seconds, on a temporary cluster.
 //!
-//! Three real nodes on free ports; a create-once race; a kill of the leader under load; an
-//! ownership fail-over. Each act checks what it shows, and a check that does not hold ends the demo
-//! with exit code 70. Whatever happens, the nodes are stopped and their files deleted, also on
-//! Ctrl-C.
+//! It starts three real nodes on free ports. It then shows a create-once race, a leader kill under load, and an
+//! ownership fail-over. Each act checks its result, and a failed check ends the demo with exit code 70. The nodes are
+//! always stopped and their files deleted, even on Ctrl-C.
 
 mod leader_kill;
 mod race;
@@ -38,7 +37,7 @@ pub(crate) struct DemoArgs {
     pub(crate) ttl: Duration,
 }
 
-/// What is told while it happens: lines for people, one object at the end for scripts.
+/// The demo's output: text lines as it runs, or one JSON object at the end.
 #[derive(Debug)]
 struct Story {
     output: Output,
@@ -127,7 +126,7 @@ fn require(holds: bool, what: impl FnOnce() -> String) -> Outcome<()> {
     }
 }
 
-/// The logs are deleted with everything else, so their ends go into the help of the error.
+/// Adds the tail of each log to the error's help, because the logs are deleted with everything else.
 fn with_logs(mut failure: Failure, places: &Places) -> Failure {
     failure.help.get_or_insert_with(|| "try again".to_owned());
     let Ok(Some(cluster)) = LocalCluster::load(places) else { return failure };

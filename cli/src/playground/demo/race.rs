@@ -18,7 +18,7 @@ use crate::words::{measured, millis};
 const CALLERS_PER_NODE: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How the race went.
+/// The result of the race.
 pub(super) struct Race {
     callers: usize,
     nodes: usize,
@@ -57,7 +57,7 @@ pub(super) async fn run(endpoints: &[String]) -> Outcome<Race> {
     let start = Arc::new(Barrier::new(callers + 1));
     let mut racing = JoinSet::new();
     for caller in 0..callers {
-        // Each one knows its own node only, so that all nodes take part.
+        // Each caller knows only its own node, so that all nodes take part.
         let endpoint = endpoints[caller % endpoints.len()].clone();
         racing.spawn(race(endpoint, caller, start.clone()));
     }

@@ -1,4 +1,4 @@
-//! `holdfast down`: stops every node, politely first, and with `--purge` deletes what they kept.
+//! `holdfast down`: stops every node, gracefully if possible. With `--purge`, also deletes their data.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use crate::cluster::local::{LocalCluster, LocalNameArgs, LocalNode, Lock, Places
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{human, listed, millis};
 
-/// How long a node may take to hand over and finish, after which it is killed.
+/// How long a node may take to hand over and shut down before it is killed.
 pub(super) const STOP_WITHIN: Duration = Duration::from_secs(5);
-/// How long a killed process may take to be gone.
+/// How long a killed process may take to exit.
 const KILL_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
@@ -27,10 +27,10 @@ pub(crate) struct DownArgs {
     pub(crate) purge: bool,
 }
 
-/// How a node came to its end.
+/// How a node was stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// It did not run.
+    /// It was not running.
     WasStopped,
     /// It stopped when asked to.
     Stopped,
@@ -131,11 +131,11 @@ async fn stop_all(cluster: &LocalCluster) -> Outcome<Vec<(String, Ended)>> {
     Ok(ended)
 }
 
-/// Asks one node to stop; false if it does not run.
+/// Asks one node to stop. Returns false if it is not running.
 pub(crate) fn ask_to_stop(node: &LocalNode) -> Outcome<bool> {
     let Some(process) = &node.process else { return Ok(false) };
     let asked = process.signal(Signal::TERM).map_err(|error| unable("stop", node, &error))?;
-    // A paused node would hear of it only when it goes on.
+    // A paused node would handle the signal only after it resumes.
     if process.state() == ProcessState::Paused {
         process.signal(Signal::CONT).map_err(|error| unable("resume", node, &error))?;
     }
@@ -153,15 +153,15 @@ pub(crate) async fn finish(node: &LocalNode, within: Duration) -> Outcome<Ended>
     Ok(Ended::Killed)
 }
 
-/// Ends a cluster that is thrown away, without a word; its directory goes with its owner.
+/// Silently stops a temporary cluster. The owner of its directory deletes that.
 pub(crate) async fn tear_down(places: &Places) {
     let Ok(Some(cluster)) = LocalCluster::load(places) else { return };
-    // Whatever cannot be stopped is gone, or not ours any more.
+    // A process that cannot be stopped has exited, or no longer belongs to this cluster.
     let _ended = stop_all(&cluster).await;
     network::stop(&cluster).await;
 }
 
-/// An error about a signal.
+/// The error for a signal that could not be sent.
 pub(crate) fn unable(verb: &str, node: &LocalNode, error: &io::Error) -> Failure {
     let pid = node.process.as_ref().map_or(0, |process| process.pid);
     Failure::new(Code::LocalFiles, format!("cannot {verb} {} (pid {pid})", node.name()))
@@ -183,14 +183,14 @@ async fn forget_processes(places: &Places) -> Outcome<()> {
     fresh.save(places, &lock)
 }
 
-/// Deletes what we made: the nodes' directories, and the data directory if nothing else is in it.
+/// Deletes the node directories that Holdfast created, and the data directory if it is then empty.
 async fn purge_files(places: &Places, cluster: &LocalCluster) -> Outcome<()> {
     let _lock = Lock::take(places).await?;
     let ours = cluster.nodes.iter().filter(|node| node.made_here).map(|node| &node.data_dir);
     for dir in ours.chain(&cluster.retired) {
         gone(fs::remove_dir_all(dir), dir)?;
     }
-    // Other things may be in there, and then it stays.
+    // The directory stays if it contains other files.
     let _stays = fs::remove_dir(&cluster.data_dir);
     gone(fs::remove_dir_all(&places.state_dir), &places.state_dir)
 }

@@ -1,7 +1,7 @@
-//! A fail-over before your eyes: an owner is killed, its heir takes over, the old fence is refused.
+//! A live fail-over demonstration: an owner is killed, its heir takes over, and the old fence is refused.
 //!
-//! The owner is a process of its own, so that killing it is a real `kill -9`: nothing of it can say
-//! good-bye. The heir waits in this process. Time is counted from the kill to the heir's grant.
+//! The owner is a separate process, so it is killed with a real `kill -9` and cannot clean up. The heir waits in this
+//! process. Time is measured from the kill to the heir's grant.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ const OWNER: &str = "master-a";
 const HEIR: &str = "master-b";
 /// How often the heir asks for the change source.
 const CLAIM_EVERY: Duration = Duration::from_millis(10);
-/// What a fail-over may take beyond the lease, an election included.
+/// Extra time allowed for a fail-over beyond the lease's ttl, including an election.
 const SLACK: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Args)]
@@ -69,7 +69,7 @@ impl Failover {
         )
     }
 
-    /// For scripts.
+    /// The result as JSON.
     pub(crate) fn json(&self) -> Value {
         json!({
             "schema": "holdfast.failover/v1",
@@ -95,7 +95,7 @@ pub(crate) async fn run(places: &Places, ttl: Duration, output: Output) -> Outco
     Ok(())
 }
 
-/// Carries the fail-over out on the cluster at these endpoints.
+/// Runs the fail-over on the cluster at these endpoints.
 pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Failover> {
     let connection = Connection::to(endpoints.to_vec(), NAMESPACE, SLACK);
     let (mut owner, old_fence) = start_owner(endpoints, ttl).await?;
@@ -113,7 +113,7 @@ pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Fa
     let new_fence = wait_for_claim(&connection, &heir, source, killed + ttl + SLACK).await?;
     let took = killed.elapsed();
     check_fences(&connection, &heir, source, old_fence, new_fence).await?;
-    // What is left open ends by itself.
+    // If closing fails, the lease expires.
     let _lapses = heir.close().await;
     connection.close().await;
     Ok(Failover { old_fence, new_fence, ttl, took })
@@ -152,7 +152,7 @@ async fn kill(owner: &mut Child) -> Outcome<()> {
     owner.kill().await.map_err(|error| Failure::bug(format!("cannot kill {OWNER}: {error}")))
 }
 
-/// Opens a lease, waiting for one that an earlier run left behind to run out.
+/// Opens a lease, first waiting for any lease from an earlier run to expire.
 async fn hold(connection: &Connection, master: &str, ttl: Duration) -> Outcome<LeaseHolder> {
     let begin = Instant::now();
     let instance = Instance::random();
@@ -218,7 +218,7 @@ async fn check_fences(
     Ok(())
 }
 
-/// `holdfast __master`: claims, says so, and holds on until it is killed or loses its lease.
+/// `holdfast __master`: claims a change source, reports that, and holds it until it is killed or loses its lease.
 pub(crate) async fn stand_in(args: &StandInArgs) -> Outcome<Exit> {
     let endpoints = endpoints::resolve(&args.call.cluster)?;
     let connection = Connection::to(endpoints, &args.call.namespace, args.call.timeout());
@@ -236,7 +236,7 @@ pub(crate) async fn stand_in(args: &StandInArgs) -> Outcome<Exit> {
 
 #[cfg(test)]
 mod tests {
-    //! The line that sums a fail-over up.
+    //! Tests of the summary line of a fail-over.
     use super::*;
 
     #[test]

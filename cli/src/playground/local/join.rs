@@ -1,4 +1,4 @@
-//! `holdfast local join`: one more real node, from learner to voter.
+//! `holdfast local join`: adds a real node, which joins as a learner and becomes a voter.
 
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,7 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     Ok(())
 }
 
-/// Starts the new node behind the last one.
+/// Starts the new node, numbered after the last one.
 async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;
@@ -98,7 +98,7 @@ async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
     Ok((cluster, id, started))
 }
 
-/// Ten above the last node, as `up` lays them out; anywhere free if those are taken.
+/// Picks ports ten above the last node's, as `up` does, or any free ports if those are taken.
 fn next_ports(cluster: &LocalCluster) -> Outcome<Pair> {
     let last = cluster.nodes.iter().filter_map(|node| ports::of(&node.endpoint)).max();
     let behind = last.and_then(|last| ports::behind(last).ok());
@@ -115,7 +115,7 @@ async fn note_joined(places: &Places, id: u64) -> Outcome<()> {
     cluster.save(places, &lock)
 }
 
-/// A node that ended before it joined is forgotten; one that runs is left to go on joining.
+/// Forgets a node that exited before it joined. A node that still runs is left to finish joining.
 async fn take_back(places: &Places, id: u64) -> Outcome<()> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;
@@ -125,7 +125,7 @@ async fn take_back(places: &Places, id: u64) -> Outcome<()> {
     }
     cluster.nodes.retain(|node| node.id != id);
     cluster.save(places, &lock)?;
-    // Whatever is left belongs to a number that is never used again.
+    // Leftover files are harmless, because the node id is never reused.
     let _left = std::fs::remove_dir_all(&node.data_dir);
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! `holdfast logs`: what the nodes wrote, in the order of time.
+//! `holdfast logs`: prints the nodes' logs, merged by time.
 //!
-//! A line of a node begins with its time; one that does not (the further lines of an error) belongs
-//! to the line before it. Lines of several nodes are merged by that time.
+//! A log line starts with a timestamp. A line without one, such as the continuation of an error, belongs to the line
+//! before it.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -15,9 +15,9 @@ use crate::cluster::local::{LocalCluster, LocalNameArgs, Places};
 use crate::output::{Code, Failure, Format, Outcome, Output, print_json, print_line, with_schema};
 use crate::words::NodeRef;
 
-/// How often followed logs are looked at.
+/// How often followed logs are polled.
 const FOLLOW_EVERY: Duration = Duration::from_millis(200);
-/// Most of one log that is read at a time; older lines are left out.
+/// Maximum bytes read from one log at a time. Older lines are skipped.
 const READ_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Args)]
@@ -31,7 +31,7 @@ pub(crate) struct LogsArgs {
     pub(crate) follow: bool,
 }
 
-/// A line, and whose.
+/// A log line and its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Line {
     time: String,
@@ -39,13 +39,13 @@ struct Line {
     text: String,
 }
 
-/// A log on its way to us.
+/// The read position in one node's log.
 #[derive(Default)]
 struct Tail {
     node: String,
     path: PathBuf,
     read_to: u64,
-    /// A line that has no end yet.
+    /// An incomplete last line.
     rest: Vec<u8>,
     time: String,
 }
@@ -113,7 +113,7 @@ fn row(line: &Line) -> serde_json::Value {
 }
 
 impl Tail {
-    /// The lines that have come since the last call.
+    /// Returns the lines added since the last call.
     fn read(&mut self) -> io::Result<Vec<Line>> {
         let mut file = File::open(&self.path)?;
         let length = file.metadata()?.len();
@@ -151,7 +151,7 @@ fn time_of(line: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    //! Lines of several nodes come in the order of time, and none is cut.
+    //! Tests that the lines of several nodes are merged by time, and that none is truncated.
     use super::*;
 
     fn tail(node: &str) -> Tail {

@@ -114,7 +114,7 @@ pub(crate) enum LocalVerb {
     },
 }
 
-/// Carries out `holdfast local …`.
+/// Runs `holdfast local …`.
 pub(crate) async fn run(args: &LocalArgs, output: Output) -> Outcome<Exit> {
     let places = Places::of(&args.local.name)?;
     match &args.verb {

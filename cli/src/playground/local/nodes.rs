@@ -1,4 +1,4 @@
-//! Breaking and mending single nodes: kill, stop, start, restart, pause, resume.
+//! Commands that break and repair single nodes: kill, stop, start, restart, pause and resume.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use crate::cluster::{Probe, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{NodeRef, node_name};
 
-/// How long a killed process may take to be gone, or a started one to answer.
+/// How long a killed process may take to exit, or a started one to answer.
 const DONE_WITHIN: Duration = Duration::from_secs(10);
 
-/// Kills a node the hard way.
+/// Kills a node with SIGKILL.
 pub(crate) async fn kill(places: &Places, node: NodeRef, output: Output) -> Outcome<()> {
     let node = running(places, node).await?;
     kill_quietly(places, &node).await?;
@@ -26,7 +26,7 @@ pub(crate) async fn kill(places: &Places, node: NodeRef, output: Output) -> Outc
     Ok(())
 }
 
-/// Stops a node in good order.
+/// Stops a node gracefully.
 pub(crate) async fn stop(places: &Places, node: NodeRef, output: Output) -> Outcome<()> {
     let node = running(places, node).await?;
     stop_one(&node, output).await?;
@@ -46,7 +46,7 @@ pub(crate) async fn start(places: &Places, node: NodeRef, output: Output) -> Out
     Ok(())
 }
 
-/// Stops a node in good order and starts it again.
+/// Stops a node gracefully and starts it again.
 pub(crate) async fn restart(places: &Places, node: NodeRef, output: Output) -> Outcome<()> {
     let node = running(places, node).await?;
     stop_one(&node, output).await?;
@@ -64,7 +64,7 @@ pub(crate) async fn pause(places: &Places, node: NodeRef, output: Output) -> Out
     Ok(())
 }
 
-/// Lets a frozen node go on; without a name, all of them.
+/// Resumes a frozen node, or all of them if no node is given.
 pub(crate) async fn resume(places: &Places, node: Option<NodeRef>, output: Output) -> Outcome<()> {
     let nodes = match node {
         Some(node) => vec![running(places, node).await?],
@@ -85,7 +85,7 @@ pub(crate) async fn resume(places: &Places, node: Option<NodeRef>, output: Outpu
     Ok(())
 }
 
-/// The node that is meant, which must have a process.
+/// Resolves a node, which must be running.
 async fn running(places: &Places, node: NodeRef) -> Outcome<LocalNode> {
     let cluster = LocalCluster::require(places)?;
     let id = match node {
@@ -101,7 +101,7 @@ async fn running(places: &Places, node: NodeRef) -> Outcome<LocalNode> {
     Ok(node.clone())
 }
 
-/// Whoever leads, waiting a little for an election that is on its way.
+/// Returns the leader, waiting briefly for an election in progress.
 pub(crate) async fn leader(cluster: &LocalCluster) -> Outcome<u64> {
     let probe = Probe::new(&cluster.endpoints());
     let assessment = status::look(&probe).await;
@@ -136,7 +136,7 @@ pub(super) async fn stop_one(node: &LocalNode, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// Starts a node whose data is there, or that never came to join.
+/// Starts a node that has data, or that has not joined yet.
 pub(crate) async fn start_one(places: &Places, id: u64, output: Output) -> Outcome<LocalNode> {
     let (node, mut started) = launch(places, id).await?;
     let _waiting = Progress::start(output, format!("waiting for {}", node.name()));
@@ -173,8 +173,8 @@ async fn launch(places: &Places, id: u64) -> Outcome<(LocalNode, Vec<Started>)> 
     Ok((node, started))
 }
 
-/// Stops a node that is no member any more, and forgets it; its data stays, and where that is is
-/// returned. None if no node of this cluster has that endpoint.
+/// Stops a removed member and forgets it. Its data is kept, and its path is returned. Returns `None` if no node of this
+/// cluster has that endpoint.
 pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<PathBuf>> {
     let cluster = LocalCluster::require(places)?;
     let Some(node) = cluster.nodes.iter().find(|node| node.endpoint == endpoint) else {
@@ -195,7 +195,7 @@ pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<Pa
     Ok(Some(node.data_dir.clone()))
 }
 
-/// Notes that a node has no process.
+/// Records that a node has no process.
 async fn forget(places: &Places, id: u64) -> Outcome<()> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;
@@ -206,12 +206,12 @@ async fn forget(places: &Places, id: u64) -> Outcome<()> {
     cluster.save(places, &lock)
 }
 
-/// The leader of the cluster and its process, for whoever wants to break it.
+/// Returns the leader and its process, for callers that want to kill it.
 pub(crate) async fn leader_node(places: &Places) -> Outcome<LocalNode> {
     running(places, NodeRef::Leader).await
 }
 
-/// Kills a node without a word.
+/// Kills a node without printing anything.
 pub(crate) async fn kill_quietly(places: &Places, node: &LocalNode) -> Outcome<()> {
     send(node, Signal::KILL, "kill")?;
     if let Some(process) = &node.process {

@@ -1,9 +1,8 @@
-//! Which ports the nodes of a local cluster listen on.
+//! Assigns ports to the nodes of a local cluster.
 //!
-//! Node i of a cluster on base port B serves clients on B + 10 i and peers one above. Base port 0
-//! picks free ports: below the range from which the kernel takes the near ends of outgoing
-//! connections, so that a node that comes back finds its port free, and in a block that follows
-//! from our pid, so that several clusters started at the same moment do not meet.
+//! With base port B, node i serves clients on B + 10 i, and peers on the next port. Base port 0 picks free ports. They
+//! lie below the kernel's ephemeral range, so that a restarted node finds its port free. The block of ports is derived
+//! from the pid, so that clusters started at the same time do not collide.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::{fs, io};
@@ -12,9 +11,9 @@ use crate::output::{Code, Failure, Outcome};
 
 /// Distance between the ports of two nodes.
 const STEP: u16 = 10;
-/// The base port of a cluster that is told nothing.
+/// The default base port.
 pub(crate) const BASE_DEFAULT: u16 = 7480;
-/// Free ports are looked for from here on.
+/// The search for free ports starts here.
 const FREE_MIN: u16 = 10_000;
 /// A block holds the ports of nine nodes, the most that `up` starts.
 const BLOCK: u16 = 32;
@@ -22,7 +21,7 @@ const BLOCK: u16 = 32;
 /// The client and the peer port of a node.
 pub(crate) type Pair = (u16, u16);
 
-/// The ports of `count` nodes from a base port on.
+/// The ports of `count` nodes, starting at a base port.
 pub(crate) fn from_base(base: u16, count: u8) -> Outcome<Vec<Pair>> {
     (0..u16::from(count))
         .map(|i| {
@@ -39,7 +38,7 @@ pub(crate) fn from_base(base: u16, count: u8) -> Outcome<Vec<Pair>> {
         })
 }
 
-/// The ports of one more node behind the last one.
+/// The ports of the node after the last one.
 pub(crate) fn behind(last_client_port: u16) -> Outcome<Pair> {
     from_base(last_client_port, 2).map(|pairs| pairs[1])
 }
@@ -63,7 +62,7 @@ pub(crate) fn pick_free(count: u8) -> Outcome<Vec<Pair>> {
         .help("name a first port with --base-port"))
 }
 
-/// An error that names the first of these ports that somebody else listens on.
+/// Fails if one of these ports is in use, and names the first.
 pub(crate) fn require_free(ports: &[u16]) -> Outcome<()> {
     for port in ports.iter().copied() {
         if let Err(error) = try_bind(port) {
@@ -89,7 +88,7 @@ fn try_bind(port: u16) -> io::Result<()> {
     TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).map(drop)
 }
 
-/// Where the kernel's own choice of ports begins (ip(7), ip_local_port_range).
+/// The start of the kernel's ephemeral port range (ip(7), ip_local_port_range).
 fn ephemeral_min() -> u16 {
     fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
         .ok()
@@ -99,7 +98,7 @@ fn ephemeral_min() -> u16 {
 
 #[cfg(test)]
 mod tests {
-    //! Where nodes listen, and what is said if they cannot.
+    //! Tests of port assignment and its errors.
     use super::*;
 
     #[test]

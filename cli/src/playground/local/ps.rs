@@ -1,4 +1,4 @@
-//! `holdfast ps`: the nodes of the local cluster, what their processes are up to, and whom they hear.
+//! `holdfast ps`: lists the nodes of the local cluster, with their process state and network links.
 
 use holdfast_network::Rules;
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ fn row(node: &LocalNode, rules: Option<&Rules>, all: &[u64]) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! The rows that scripts read.
+    //! Tests of the JSON rows.
 
     use super::*;
     use crate::cluster::local::ProcessId;

@@ -1,4 +1,4 @@
-//! Waiting for a local cluster: until its nodes vote, and until a write has reached all of them.
+//! Waits for a local cluster until its nodes are voters and a write has reached all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,33 +12,33 @@ use crate::cluster::{Probe, connect};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::node_name;
 
-/// The namespace of what the local cluster writes itself.
+/// The namespace for the local cluster's own writes.
 pub(crate) const NAMESPACE: &str = "_local";
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Waits for nodes that we started, and notices when one of them ends instead.
+/// Waits for newly started nodes, and notices if one of them exits.
 #[derive(Debug)]
 pub(crate) struct Startup<'a> {
     /// Asks the nodes.
     pub(crate) probe: Probe,
-    /// Those that we have just started.
+    /// The nodes that were just started.
     pub(crate) started: &'a mut Vec<Started>,
     /// When to give up.
     pub(crate) deadline: Instant,
 }
 
 impl Startup<'_> {
-    /// Until all of these nodes vote, and all voters answer and follow one leader.
+    /// Waits until all these nodes are voters, and all voters answer and follow one leader.
     pub(crate) async fn until_all_vote(&mut self, wanted: &[u64]) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| all_vote(seen, wanted)).await
     }
 
-    /// Until this node votes and follows whoever leads, whatever the others do.
+    /// Waits until this node is a voter and follows the leader, regardless of the other nodes.
     pub(crate) async fn until_votes(&mut self, id: u64) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| follows(seen, leading(seen)?, id)).await
     }
 
-    /// Until this node answers, whatever it knows.
+    /// Waits until this node answers at all.
     pub(crate) async fn until_answers(&mut self, id: u64) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| match seen.iter().any(|s| s.header.node_id == id) {
             true => Ok(()),
@@ -47,7 +47,7 @@ impl Startup<'_> {
         .await
     }
 
-    /// Until every voter has applied this revision.
+    /// Waits until every voter has applied this revision.
     pub(crate) async fn until_all_applied(&mut self, revision: u64) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| {
             voters(leading(seen)?).into_iter().try_for_each(|id| has_applied(seen, id, revision))
@@ -55,7 +55,7 @@ impl Startup<'_> {
         .await
     }
 
-    /// Until this node has applied this revision.
+    /// Waits until this node has applied this revision.
     pub(crate) async fn until_applied(
         &mut self,
         id: u64,
@@ -119,7 +119,7 @@ fn answers(seen: &BTreeMap<String, Seen>) -> Vec<NodeStatus> {
     seen.values().filter_map(|seen| seen.as_ref().ok().cloned()).collect()
 }
 
-/// Writes something that was not there before, and returns its revision.
+/// Writes a new value, and returns its revision.
 pub(crate) async fn write(endpoints: &[String], deadline: Instant) -> Outcome<u64> {
     let within = deadline.saturating_duration_since(Instant::now()).max(NODE_WITHIN);
     let client = Client::connect(ClientConfig {
@@ -183,7 +183,7 @@ pub(crate) fn voters(status: &NodeStatus) -> BTreeSet<u64> {
 
 #[cfg(test)]
 mod tests {
-    //! When a cluster counts as ready.
+    //! Tests of when a cluster counts as ready.
 
     use super::*;
     use crate::cluster::testing::{member, node_status};

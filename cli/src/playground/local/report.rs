@@ -1,4 +1,4 @@
-//! What a start prints: the nodes, how long it took, what can fail, and what to do next.
+//! The output of a start: the nodes, the time taken, how many can fail, and what to do next.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::cluster::probe::{NodeStatus, role_name};
 use crate::output::{Output, one_line, or_dash};
 use crate::words::{can_fail, human, millis};
 
-/// A node as a start shows it.
+/// A node's line in the output of a start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeLine {
     node: LocalNode,
@@ -18,7 +18,7 @@ pub(crate) struct NodeLine {
     role: &'static str,
 }
 
-/// A start that came to its end.
+/// The result of a completed start.
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
     pub(crate) places: Places,
@@ -26,20 +26,20 @@ pub(crate) struct Report {
     pub(crate) data_dir: PathBuf,
     /// All its nodes.
     pub(crate) nodes: Vec<NodeLine>,
-    /// How many vote.
+    /// The number of voters.
     pub(crate) voters: usize,
-    /// From the beginning to the write that reached all of them.
+    /// The time from the start until a write had reached all nodes.
     pub(crate) took: Duration,
 }
 
 impl NodeLine {
-    /// The line of a node, given what the nodes say.
+    /// Builds a node's line from the nodes' statuses.
     pub(crate) fn of(node: &LocalNode, seen: &[NodeStatus]) -> Self {
         let status = seen.iter().find(|status| status.header.node_id == node.id);
         Self { node: node.clone(), pid: node.pid(), role: status.map_or("unreachable", role_name) }
     }
 
-    /// As text, two blanks before it.
+    /// Formats the line as text, indented by two spaces.
     pub(crate) fn text(&self) -> String {
         let NodeLine { node, pid, role } = self;
         format!("  {}  {}  pid {}  {role}", node.name(), node.endpoint, or_dash(*pid))
@@ -76,14 +76,15 @@ impl Report {
         )
     }
 
-    /// The nodes and the sentence.
+    /// The node lines and the summary sentence.
     pub(crate) fn head(&self) -> String {
         let mut lines: Vec<String> = self.nodes.iter().map(NodeLine::text).collect();
         lines.push(self.sentence());
         lines.join("\n")
     }
 
-    /// The address of the status page. Every node serves it; "Break" kills the leader, so this is a follower's.
+    /// The address of the status page. Every node serves it. A follower is chosen, because the "Break" hint kills the
+    /// leader.
     fn page(&self) -> String {
         let follower = self.nodes.iter().find(|node| node.role == "follower");
         let line = follower.or(self.nodes.first()).expect("a cluster has a node");
@@ -124,7 +125,7 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    //! What `up` prints, to the letter.
+    //! Tests of the exact output of `up`.
     use super::*;
 
     fn report() -> Report {

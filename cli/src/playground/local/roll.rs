@@ -1,7 +1,7 @@
 //! `holdfast local roll`: a rolling restart.
 //!
-//! Invariant: a node is stopped only while the cluster is healthy and can lose one. A cluster of one or two voters
-//! never can, so its writes pause.
+//! Invariant: a node is stopped only while the cluster is healthy and can lose a node. A cluster of one or two voters
+//! can never lose one, so its writes pause during the restart.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ pub(super) async fn run(places: &Places, timeout: Duration, output: Output) -> O
         output.note("This cluster has no spare, so writes pause while a node restarts.");
     }
     let mut nodes = cluster.nodes;
-    // The leader last, so that the lead moves once.
+    // Restart the leader last, so that leadership moves only once.
     nodes.sort_by_key(|node| Some(node.id) == leader);
     for node in &nodes {
         stop_one(node, output).await?;

@@ -1,8 +1,7 @@
-//! Starting the process of a node, so that it outlives this command.
+//! Starts a node's process so that it outlives this command.
 //!
-//! The node leaves our session (`--own-session`), reads nothing, and writes to its log file. Its
-//! settings come from flags alone: of our environment it keeps only the settings that are the same
-//! for all nodes, such as the heartbeat.
+//! The node runs in its own session (`--own-session`), reads no input, and writes to its log file. It is configured by
+//! flags. From the environment it inherits only settings that are the same for all nodes, such as the heartbeat.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -29,31 +28,31 @@ const ENV_OF_ONE_NODE: &[&str] = &[
     "HOLDFAST_JOIN",
 ];
 
-/// How much of a log is searched for the last words of a node.
+/// How much of a log is searched for a node's final error.
 const LAST_WORDS_BYTES: u64 = 64 * 1024;
 
-/// A node that we have just started, while we still watch it.
+/// A node that was just started and is still being watched.
 #[derive(Debug)]
 pub(crate) struct Started {
-    /// Its number.
+    /// Its node id.
     pub(crate) id: u64,
     child: Child,
     log: PathBuf,
     log_begin: u64,
 }
 
-/// How a node comes to its cluster.
+/// How a node enters its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// With the data that it has.
+    /// Start with its existing data.
     Existing,
-    /// As the first one of a new cluster.
+    /// Form a new cluster as its first node.
     Form,
-    /// Into the cluster at these client endpoints.
+    /// Join the cluster at these client endpoints.
     Join(Vec<String>),
 }
 
-/// Starts a node; its process is written into `node`.
+/// Starts a node, and records its process in `node`.
 pub(crate) fn spawn(node: &mut LocalNode, start: &Start, links: Links) -> Outcome<Started> {
     if *start == Start::Form {
         form(node)?;
@@ -74,7 +73,7 @@ pub(crate) fn spawn(node: &mut LocalNode, start: &Start, links: Links) -> Outcom
 }
 
 impl Started {
-    /// What the node said when it ended; none while it runs.
+    /// The node's final error if it has exited, or `None` while it runs.
     pub(crate) fn ended(&mut self) -> Option<Failure> {
         let status = match self.child.try_wait() {
             Ok(None) => return None,
@@ -94,9 +93,9 @@ impl Started {
         })
     }
 
-    /// Ends the node at once and waits for it: for a start that is given up.
+    /// Kills the node and waits for it. Used when a start is aborted.
     pub(crate) fn kill(mut self) {
-        // An error says that it is gone already, which is what we want.
+        // An error means that it has already exited.
         let _gone = self.child.kill();
         let _gone = self.child.wait();
     }
@@ -145,7 +144,7 @@ fn arguments(node: &LocalNode, start: &Start, links: Links) -> Outcome<Vec<Strin
     Ok(arguments)
 }
 
-/// Opens a log to write behind what is there, and says how much that is.
+/// Opens a log for appending, and returns its current length.
 fn open_log(path: &Path) -> Outcome<(File, u64)> {
     let open = || -> io::Result<(File, u64)> {
         if let Some(dir) = path.parent() {
@@ -169,7 +168,7 @@ fn read_from(path: &Path, begin: u64) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    //! How a node is started, and that its last words are found.
+    //! Tests of how a node is started, and that its final error is found.
     use super::*;
 
     fn node() -> LocalNode {

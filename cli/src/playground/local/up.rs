@@ -1,9 +1,8 @@
-//! `holdfast up`: a cluster of real processes on this machine, new or with its data.
+//! `holdfast up`: starts a cluster of real processes on this machine, either new or from existing data.
 //!
-//! A new cluster is formed by its first node; the others join it. A node that has voted once is
-//! started without either, so that a wiped directory is noticed and never formed anew.
-//! A start that fails leaves nothing behind if there was nothing before; otherwise it leaves what
-//! runs running.
+//! The first node forms a new cluster, and the others join it. A node that has been a voter is started without form or
+//! join flags, so that a wiped directory is noticed instead of initialised again. A failed first start leaves nothing
+//! behind. A failed later start leaves running nodes running.
 
 use std::fs;
 use std::path::PathBuf;
@@ -24,7 +23,7 @@ use crate::files::dirs;
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress};
 use crate::words::parse_duration;
 
-/// Nodes of a cluster that is told nothing.
+/// The default number of nodes.
 const NODES_DEFAULT: u8 = 3;
 const TEMPORARY_READY_WITHIN: Duration = Duration::from_secs(30);
 
@@ -96,7 +95,7 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
     })
 }
 
-/// A start on its way.
+/// A start in progress.
 struct Launch {
     cluster: LocalCluster,
     started: Vec<Started>,
@@ -105,7 +104,7 @@ struct Launch {
 }
 
 impl Launch {
-    /// Settles which nodes there are to be, starts those that need nobody else, and notes them.
+    /// Decides which nodes there will be, starts those that depend on no other, and records them.
     async fn prepare(places: &Places, args: &UpArgs) -> Outcome<Self> {
         let lock = Lock::take(places).await?;
         let loaded = LocalCluster::load(places)?;
@@ -132,7 +131,7 @@ impl Launch {
         Ok(launch)
     }
 
-    /// The nodes that still have to join do; then all vote, and a write reaches them.
+    /// Joins the remaining nodes, then waits until all are voters and a write has reached them.
     async fn run(&mut self, places: &Places, deadline: Instant) -> Outcome<Vec<NodeStatus>> {
         let endpoints = self.cluster.endpoints();
         let probe = Probe::eager(&endpoints);
@@ -162,7 +161,7 @@ impl Launch {
         Ok(seen)
     }
 
-    /// From now on these nodes are started with their data only.
+    /// Marks these nodes as joined, so that they are started only from their data in future.
     async fn note_joined(&mut self, places: &Places) -> Outcome<()> {
         if self.cluster.nodes.iter().all(|node| node.joined) {
             return Ok(());
@@ -178,7 +177,7 @@ impl Launch {
         Ok(())
     }
 
-    /// Takes back a start that failed, if it was the first one.
+    /// Undoes a failed start, if it was the cluster's first.
     async fn give_up(&mut self, places: &Places) {
         if !self.is_new {
             return;
@@ -189,7 +188,7 @@ impl Launch {
         network::stop(&self.cluster).await;
         let Ok(_lock) = Lock::take(places).await else { return };
         for node in &self.cluster.nodes {
-            // Whatever is left is found by the next start, which says so.
+            // The next start finds and reports any leftovers.
             let _left = fs::remove_dir_all(&node.data_dir);
         }
         let _left = fs::remove_file(places.state_file());
@@ -203,7 +202,7 @@ impl Launch {
     }
 }
 
-/// A cluster that has never been up.
+/// Plans a cluster that has never been started.
 fn new_cluster(places: &Places, args: &UpArgs) -> Outcome<LocalCluster> {
     let count = args.nodes.unwrap_or(NODES_DEFAULT);
     let pairs = match args.base_port.unwrap_or(ports::BASE_DEFAULT) {
@@ -222,7 +221,7 @@ fn new_cluster(places: &Places, args: &UpArgs) -> Outcome<LocalCluster> {
     Ok(cluster)
 }
 
-/// A cluster that was up before: nothing about it may be asked to be otherwise.
+/// Checks an existing cluster against the options, which must not contradict it.
 fn known_cluster(
     places: &Places,
     mut cluster: LocalCluster,
@@ -276,7 +275,7 @@ fn known_cluster(
     }
 }
 
-/// The ports of the nodes that do not run must be free.
+/// Checks that the ports of the stopped nodes are free.
 fn require_ports(cluster: &LocalCluster) -> Outcome<()> {
     let stopped = cluster.nodes.iter().filter(|node| node.state() == ProcessState::Stopped);
     let wanted: Vec<u16> = match cluster.links {

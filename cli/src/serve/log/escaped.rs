@@ -1,4 +1,5 @@
-//! Clients choose names that reach the log. In either format, an event is one line without control characters.
+//! Escapes log events, because they can contain names chosen by clients. In both formats, an event is one line without
+//! control characters.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -9,7 +10,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
 use crate::output::escape;
 
-/// The message and the fields of a line of text.
+/// Formats the message and fields of a text line.
 pub(super) struct Fields;
 
 impl<'writer> FormatFields<'writer> for Fields {
@@ -24,7 +25,7 @@ impl<'writer> FormatFields<'writer> for Fields {
     }
 }
 
-/// Passes on lines of JSON, one for each `write`.
+/// Escapes and forwards JSON lines, one for each `write`.
 pub(super) struct Json<W>(pub(super) W);
 
 impl<W: Write> Write for Json<W> {

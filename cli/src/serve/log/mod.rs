@@ -1,7 +1,7 @@
-//! The log of a node, on stderr. No state of stderr or stdout ends a node, or holds it up for long.
+//! A node's log, written to stderr. A closed or stalled stderr or stdout never ends a node, or blocks it for long.
 //!
-//! `sink` writes the lines, and drops them when it must. `escaped` keeps control characters out of them. This file
-//! chooses their levels and format, and bounds the time that the end of the process may take.
+//! `sink` writes the lines, and drops them if necessary. `escaped` escapes control characters. This file chooses the
+//! levels and format, and limits how long logging may delay the exit.
 
 mod escaped;
 mod sink;
@@ -25,11 +25,12 @@ use sink::Sink;
 
 /// The target of this module's own lines, which `HOLDFAST_LOG` and readers of a JSON log match on.
 const TARGET: &str = "holdfast::log";
-/// What is logged unless `HOLDFAST_LOG` says otherwise. openraft warns of an absent node twenty times a second.
+/// The default log filter, unless `HOLDFAST_LOG` is set. openraft would warn about an absent node twenty times a
+/// second.
 const LEVELS_DEFAULT: &str = "warn,openraft=error,holdfast=info";
 /// The levels that `HOLDFAST_LOG` may name.
 const LEVELS: &str = "off, error, warn, info, debug or trace";
-/// How long a node that ends waits for its log, and then as long again for its error message.
+/// How long an exiting node waits for its log, and then again for its error message.
 const LAST_LINES_WITHIN: Duration = Duration::from_secs(1);
 
 static SINK: OnceLock<Sink> = OnceLock::new();
@@ -66,13 +67,13 @@ pub(crate) fn start(format: LogFormat, is_noise: fn(&Metadata<'_>) -> bool) -> O
     Ok(())
 }
 
-/// Call this before the last message of the process. A node writes the rest of its log, and ends with `exit` if
-/// that message cannot be written in time.
+/// Call this before the process prints its last message. A node flushes its log, and exits with `exit` if that message
+/// cannot be written in time.
 pub(crate) fn finish(exit: Exit) {
     if !is_node() {
         return;
     }
-    // Without this thread the message is still worth a try.
+    // If the thread cannot be spawned, still try to print the message.
     let _detached = std::thread::Builder::new().spawn(move || {
         std::thread::sleep(2 * LAST_LINES_WITHIN);
         std::process::exit(exit.number().into());
@@ -82,13 +83,13 @@ pub(crate) fn finish(exit: Exit) {
     }
 }
 
-/// The filter for a value of `HOLDFAST_LOG`, and a word of it that may be a mistyped level.
+/// Builds the filter for a value of `HOLDFAST_LOG`. Also returns any word in it that may be a mistyped level.
 fn levels(wanted: &str) -> Outcome<(EnvFilter, Option<&str>)> {
     let mut parts: Vec<&str> =
         wanted.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     let is_module = |part: &&str| !part.contains('=') && part.parse::<LevelFilter>().is_err();
     let doubtful = parts.iter().copied().find(is_module);
-    // A module alone would turn off all others, so that `warning` would silence the node.
+    // A bare module name would turn off all other modules, so the typo `warning` would silence the node.
     if parts.is_empty() || doubtful.is_some() {
         parts.insert(0, LEVELS_DEFAULT);
     }
@@ -102,7 +103,7 @@ fn levels(wanted: &str) -> Outcome<(EnvFilter, Option<&str>)> {
     Ok((filter, doubtful))
 }
 
-/// The line that stands for dropped ones. It is written whatever the levels are.
+/// The notice that replaces dropped lines. It is written regardless of the levels.
 fn notice(log_format: LogFormat, dropped: u64) -> String {
     let message = "log lines were dropped, because standard error was full or could not be written";
     let mut now = String::new();

@@ -1,11 +1,11 @@
-//! Writes log lines on a thread of its own, so that a reader that stalls or has gone cannot stop the node.
+//! Writes log lines on a dedicated thread, so that a stalled or closed reader cannot stop the node.
 //!
 //! # Invariants
 //!
-//! - While the output works, a line is written when its call returns, so even SIGKILL loses none.
-//! - When it stalls, the calls of that moment wait for [`WAIT_MAX`]. Later ones do not wait, until the thread has
+//! - While the output works, a line has been written when its call returns, so even SIGKILL loses none.
+//! - When the output stalls, calls in progress wait for [`WAIT_MAX`]. Later calls do not wait until the thread has
 //!   caught up.
-//! - Lines keep their order. Each dropped line is counted, and a notice stands in the place of each run of them.
+//! - Lines keep their order. Dropped lines are counted, and each run of them is replaced by a notice.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -16,12 +16,12 @@ use std::time::Duration;
 use holdfast_node::process::count_dropped_log_line;
 use rustix::io::Errno;
 
-/// Size of the waiting lines from which new ones are dropped, in bytes: several thousand lines.
+/// New lines are dropped once this many bytes are queued: several thousand lines.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// How long a call waits for its line: less than a heartbeat.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// The way to the output. Each `write` is one line, and never fails.
+/// A handle to the log output. Each `write` is one line, and never fails.
 pub(super) struct Sink(Arc<Shared>);
 
 #[derive(Default)]
@@ -34,7 +34,7 @@ struct Shared {
 #[derive(Default)]
 struct Queue {
     items: VecDeque<Item>,
-    /// Of the lines in `items`.
+    /// Total size of the lines in `items`.
     bytes: usize,
     /// How many items were ever added, and how many of them the thread has finished.
     added: u64,
@@ -48,7 +48,7 @@ enum Item {
 }
 
 impl Sink {
-    /// Starts the thread, which lasts as long as the process. `notice` makes the line for a number of dropped ones.
+    /// Starts the thread, which runs until the process exits. `notice` formats the line that reports dropped lines.
     pub(super) fn start(
         output: impl AsFd + Send + 'static,
         notice: impl Fn(u64) -> String + Send + 'static,
@@ -118,7 +118,7 @@ impl Shared {
         item
     }
 
-    /// Waits for the items so far. If that takes too long, the output has stalled.
+    /// Waits for the items queued so far. On timeout, the output counts as stalled.
     fn wait(&self, queue: MutexGuard<'_, Queue>, within: Duration) {
         let last = queue.added;
         let waited = self.done.wait_timeout_while(queue, within, |queue| queue.done < last);
@@ -149,7 +149,7 @@ impl Queue {
     }
 }
 
-/// Writes without the lock of `io::Stderr`, which a stalled write would keep from all other threads.
+/// Writes without locking `io::Stderr`, because a stalled write would then block all other threads.
 fn write_all(output: impl AsFd, mut bytes: &[u8]) -> Result<(), Errno> {
     while !bytes.is_empty() {
         match rustix::io::write(&output, bytes) {

@@ -1,4 +1,4 @@
-//! Locks: names that one program, or a few, may hold at a time.
+//! Locks: names that one or a few programs may hold at a time.
 
 pub(super) mod usage;
 pub(super) mod watch;
@@ -12,7 +12,7 @@ use super::masters::Lease;
 use crate::engine::{Client, Numbered, Sort, numbered};
 use crate::ground::{Error, millis};
 
-/// How long a lock outlives its holder if the holder does not say.
+/// Default TTL: how long a lock outlives its holder.
 const TTL: Duration = Duration::from_secs(10);
 
 /// Locks of one namespace. Cloning is cheap.
@@ -21,19 +21,19 @@ pub struct Locks {
     pub(crate) client: Client,
 }
 
-/// How many can hold a lock at a time. All who use a lock must name the same slots.
+/// How many holders a lock can have at a time. All users of a lock must specify the same slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Slots {
-    /// So many, from 1 to 1,024.
+    /// This number of slots, from 1 to 1,024.
     Count(u32),
-    /// One for each name. The names are all different.
+    /// One slot for each name. The names must be distinct.
     Named(Vec<String>),
 }
 
 /// How a lock is held. Start from `LockOptions::default()`: one slot, 10 s, no grace.
 #[derive(Debug, Clone)]
 pub struct LockOptions {
-    /// How many can hold it.
+    /// How many holders the lock can have.
     pub slots: Slots,
     /// How long the lock stays taken after its holder has died, 500 ms to 24 h.
     pub ttl: Duration,
@@ -53,24 +53,24 @@ impl Default for LockOptions {
 pub struct Grant {
     /// The fencing token. It rises with every grant of the lock.
     pub token: u64,
-    /// The slot, from 0 on.
+    /// The slot, counted from 0.
     pub slot: u32,
 }
 
-/// A lock that is held or waited for. [`LockUse`] also tells by whom.
+/// A lock that is held or waited for. [`LockUse`] also identifies the holders and waiters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lock {
     /// Its name.
     pub name: String,
-    /// How many can hold it.
+    /// How many holders the lock can have.
     pub slots: Slots,
-    /// Who holds it.
+    /// Its holders.
     pub holders: Vec<LockHolder>,
     /// The leases that wait for it, in the order in which they will get it.
     pub waiting: Vec<u64>,
 }
 
-/// Who holds a slot.
+/// The holder of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockHolder {
     /// The grant.
@@ -90,7 +90,7 @@ impl Client {
 }
 
 impl Locks {
-    /// Returns a lock, or `None` if nobody holds it or waits for it. Linearizable.
+    /// Returns a lock, or `None` if it has no holders or waiters. Linearizable.
     ///
     /// # Errors
     /// As for any read.
@@ -106,7 +106,7 @@ impl Locks {
         Ok(self.describe_all().await?.into_iter().map(Lock::from).collect())
     }
 
-    /// As [`Locks::get`], with the capacity and with who holds and waits.
+    /// As [`Locks::get`], with the capacity and details of the holders and waiters.
     ///
     /// # Errors
     /// As for any read.
@@ -116,7 +116,7 @@ impl Locks {
         Ok(self.client.read(request).await?.lock.map(LockUse::from))
     }
 
-    /// As [`Locks::list`], with the capacities and with who holds and waits.
+    /// As [`Locks::list`], with the capacities and details of the holders and waiters.
     ///
     /// # Errors
     /// As for any read.
@@ -165,7 +165,7 @@ numbered! {
     AcquireRequest { lease_id: Lease }
     AcquireResponse { ; outcome }
     LockGranted { token: Revision }
-    // A token names a grant of its lock, and no other cluster has the same.
+    // A token identifies a grant only in the cluster that issued it.
     ReleaseLockRequest { token: Revision }
     ReleaseLockResponse {}
     StopWaitingRequest { lease_id: Lease }

@@ -1,4 +1,4 @@
-//! Who holds a lock and who waits for it.
+//! The holders and waiters of a lock.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,19 +6,19 @@ use holdfast_proto::v1 as proto;
 
 use super::{Grant, Lock, LockHolder, Slots};
 
-/// A lock that is held or waited for, with all that its holders and waiters have said about themselves.
+/// A lock that is held or waited for, with the details that its holders and waiters have supplied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockUse {
     /// Its name.
     pub name: String,
-    /// How many can hold it. With a capacity: the capacity, but at most 1,024.
+    /// How many holders it can have. For a lock with a capacity, this is the capacity, capped at 1,024.
     pub slots: Slots,
-    /// The number of its units, while a holder or waiter has named one.
+    /// Its number of units, if a current holder or waiter has specified a capacity.
     pub capacity: Option<u64>,
-    /// Who holds it, by slot.
+    /// Its holders, by slot.
     pub holders: Vec<(LockHolder, LockUser)>,
-    /// Who waits for it, in the order in which they will get it.
+    /// Its waiters, in the order in which they will get it.
     pub waiting: Vec<LockUser>,
 }
 
@@ -30,14 +30,14 @@ pub struct LockUser {
     pub lease: u64,
     /// The units that it holds or waits for, all of them if it is exclusive; `None` if the lock has no capacity.
     pub weight: Option<u64>,
-    /// `None` if its client or a node was of an older release when it asked.
+    /// `None` if the client or a node ran an older release at the time of the request.
     pub requester: Option<Requester>,
-    /// When it got the lock or began to wait, by the leader's wall clock; `None` if a node was of an older
-    /// release when it asked.
+    /// When it got the lock or began to wait, by the leader's wall clock. `None` if a node ran an older release at the
+    /// time of the request.
     pub since: Option<SystemTime>,
 }
 
-/// Who asked for a lock, in its own words. The cluster does not verify them.
+/// How a client identified itself when it asked for a lock. The cluster does not verify this.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Requester {
@@ -45,7 +45,7 @@ pub struct Requester {
     pub host: String,
     /// Its process id; 0 if unknown.
     pub pid: u32,
-    /// Its own text, by default the name of its program.
+    /// A free-form label, by default the name of its program.
     pub label: String,
 }
 

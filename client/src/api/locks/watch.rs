@@ -1,4 +1,4 @@
-//! Watching locks: who holds which slot, grant by grant.
+//! Watches locks: each grant and release of a slot.
 
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
@@ -20,7 +20,7 @@ pub struct LockChange {
     pub revision: u64,
     /// The name of the lock.
     pub name: String,
-    /// The slot, from 0 on.
+    /// The slot, counted from 0.
     pub slot: u32,
     /// The lease of the holder and the token of its grant; `None` if the slot is free.
     pub holder: Option<(u64, u64)>,

@@ -8,16 +8,15 @@ use crate::api::fence::AnyFence;
 use crate::ground::Error;
 
 impl State {
-    /// Adds to a whole number, and returns the sum; a key without a value counts as 0. The number is JSON text.
+    /// Adds to an integer, and returns the sum. A key without a value counts as 0. The integer is stored as JSON.
     ///
-    /// The cluster does the sum, so that all calls count, and none of them waits for another: this is the way to
-    /// count what many callers see.
+    /// The cluster does the addition, so concurrent calls all take effect without waiting for each other. Use this for
+    /// counters that many callers update.
     ///
     /// # Errors
     /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, as `NOT_A_NUMBER` if the value is
-    /// anything but a whole number of 64 bits, and as `NUMBER_TOO_LARGE` if the sum would be none. While a node runs a
-    /// release that does not know this call, it is refused as `UPGRADE_PENDING`, and by that node as
-    /// `UNIMPLEMENTED`.
+    /// not a 64-bit integer, and as `NUMBER_TOO_LARGE` if the sum would overflow. While a node runs a release without
+    /// this call, that node refuses it as `UNIMPLEMENTED`, and the others as `UPGRADE_PENDING`.
     pub async fn add(&self, object: i64, name: &str, number: i64) -> Result<i64, Error> {
         let response = self.edit(object, name, Edit::Add(number), None).await?;
         Ok(response.sum.unwrap_or_default())
@@ -38,13 +37,13 @@ impl State {
         Ok(response.sum.unwrap_or_default())
     }
 
-    /// Appends to a value, and returns how long it is now, in bytes; a key without a value counts as empty. No
-    /// call loses to another. Each call costs as much as writing the whole value: what grows for long belongs
-    /// under many keys.
+    /// Appends to a value, and returns its new length in bytes. A key without a value counts as empty. Concurrent
+    /// appends all take effect. Each call costs as much as writing the whole value, so spread data that keeps growing
+    /// over many keys.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, as `VALUE_TOO_LARGE` if the value
-    /// would be longer than 1 MiB, and while a node runs an older release as [`State::add`] is.
+    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, and as `VALUE_TOO_LARGE` if the
+    /// value would exceed 1 MiB. Refused like [`State::add`] while a node runs an older release.
     pub async fn append(
         &self,
         object: i64,

@@ -1,10 +1,10 @@
-//! Object state: key/value pairs of named objects.
+//! Object state: the key/value pairs of named objects.
 //!
-//! Objects are named by `(name, class)`; values are bytes to the cluster, and JSON texts by
-//! agreement among Buildbot's masters. Each key has the revision that wrote it last.
+//! Objects are identified by `(name, class)`. The cluster treats values as bytes, and Buildbot's masters store JSON in
+//! them by convention. Each key records the revision that last wrote it.
 //!
-//! Values and names are limited by the cluster (1 MiB and 1 KiB); only the size of a value is
-//! checked here as well, since one that is far too large would not even reach the node's check.
+//! The cluster limits values to 1 MiB and names to 1 KiB. The client checks only the value size, because a far too
+//! large value would not even reach the node's check.
 
 mod edit;
 pub(super) mod listing;
@@ -21,9 +21,9 @@ use crate::ground::{Cause, Deadline, Error, grouped};
 
 /// Longest value, in bytes (1 MiB).
 const VALUE_BYTES_MAX: usize = 1 << 20;
-/// The leader keeps the turn at a value for whoever has lost and comes back at once.
+/// Number of retries without a pause. The leader reserves the next turn on a value for a loser that retries at once.
 pub(crate) const ROUNDS_AT_ONCE: u32 = 3;
-/// Pause after a lost comparison in [`State::update`], doubled up to 64 times this.
+/// Pause after a failed comparison in [`State::update`]. Doubles up to 64 times this value.
 const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 
 /// Object state of one namespace. See [`Client::state`](crate::Client::state).
@@ -235,13 +235,12 @@ impl State {
         }
     }
 
-    /// Replaces a value with the result of `change`, which gets the current value (`None` if the key does
-    /// not exist). Runs `change` again if another write came in between. If this returns `Ok`, only the
-    /// last run of `change` has been applied. `change` may run many times and should have no side effects.
-    /// Nothing is written if it returns the value unchanged.
+    /// Replaces a value with the result of `change`, which gets the current value (`None` if the key does not exist).
+    /// Runs `change` again after a concurrent write, so it should have no side effects. If this returns `Ok`, only the
+    /// last run of `change` has been applied. Nothing is written if `change` returns the value unchanged.
     ///
     /// # Errors
-    /// As [`State::set`]; [`Error::NotApplied`] if other writes kept coming in between until the time-out.
+    /// As [`State::set`]; [`Error::NotApplied`] if concurrent writes kept interfering until the time-out.
     pub async fn update<B: Into<Vec<u8>>>(
         &self,
         object: i64,
@@ -359,7 +358,7 @@ impl State {
         })
     }
 
-    /// Creates a value, with a token only while it has the right to.
+    /// Creates a value. With a token, succeeds only while that token holds the right to create.
     pub(crate) async fn create_with(
         &self,
         object: i64,

@@ -1,8 +1,7 @@
-//! Rows on their way from one cluster to another, with their ids.
+//! Export and import of rows between clusters, preserving their ids.
 //!
-//! An export is a stream of rows as they were at one revision. It does not go on at another node when it
-//! breaks: another one is at another revision. An import takes rows in under the ids that they have; it can
-//! be repeated.
+//! An export streams the rows at one revision. A broken export is not resumed on another node, because that node is at
+//! a different revision. An import keeps the rows' ids, and is safe to repeat.
 
 use holdfast_proto::v1 as proto;
 
@@ -123,7 +122,7 @@ fn to_wire(row: Row) -> proto::Row {
     proto::Row { row: Some(row) }
 }
 
-/// None for a row of a kind that this release does not know.
+/// Returns `None` for a kind of row that this release does not know.
 fn from_wire(row: proto::Row) -> Option<Row> {
     use proto::row::Row as Wire;
     Some(match row.row? {
@@ -145,7 +144,7 @@ fn from_wire(row: proto::Row) -> Option<Row> {
 numbered! {
     ExportRequest {}
     ExportResponse {}
-    // Its rows bring ids along for the cluster to take over.
+    // The ids in its rows are for the cluster to adopt, so they are not checked.
     ImportRequest {}
     ImportResponse {}
 }

@@ -7,8 +7,8 @@ use crate::engine::{Field as _, Numbered, Sort, numbered};
 /// Selects changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchFilter {
-    /// Values whose names start with a prefix, of one object or all objects. With an empty prefix also the
-    /// creation of objects.
+    /// Values whose names start with a prefix, in one object or all objects. An empty prefix also matches the creation
+    /// of objects.
     State {
         /// The object; `None` for all objects.
         object: Option<i64>,
@@ -28,7 +28,7 @@ pub enum WatchFilter {
 /// A change, and the revision that made it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// The revision; changes that were made in one step have the same.
+    /// The revision. Changes made in one step share a revision.
     pub revision: u64,
     /// What changed.
     pub event: Event,

@@ -1,15 +1,13 @@
-//! Watching: every change of a namespace, in order, whatever happens to the nodes.
+//! Watches, which deliver every change in a namespace in order, even if nodes fail.
 //!
-//! The model: a watch has one stream open, to whichever node takes it, and a cursor behind the last
-//! change that it handed out. When the stream breaks or falls silent it opens the next one, at
-//! another node if it can, from its cursor on.
+//! A watch has one open stream, to any node that accepts it, and a cursor after the last change delivered. When the
+//! stream breaks or stalls, the watch resumes from its cursor, on another node if possible.
 //!
 //! Invariants:
-//! - The cursor moves only over what was handed out, or what a node says holds nothing of interest;
-//!   so nothing is missing and nothing comes twice.
-//! - A watch stays with the cluster that it began in, and ends when another one has replaced that.
-//! - A node that does not remember far enough back ends the watch only if no other node that answers
-//!   does remember.
+//! - The cursor advances only over delivered changes, or over revisions in which a node reports no matching change. So
+//!   no change is missed or repeated.
+//! - A watch stays with the cluster it began in, and ends if that cluster is replaced.
+//! - A watch fails as compacted only if none of the answering nodes has the required history.
 
 pub(super) mod events;
 
@@ -27,7 +25,7 @@ use crate::engine::{
 };
 use crate::ground::{CALL_TIMEOUT_MAX, Error, Header};
 
-/// How often an idle stream says how far it has come.
+/// How often an idle stream reports its progress.
 const PROGRESS: Duration = Duration::from_secs(1);
 /// Silence after which a stream counts as broken.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
@@ -45,18 +43,17 @@ pub struct WatchOptions {
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    /// What is watched; none until the first stream has said it.
+    /// The watched cluster, or `None` until the first stream reports it.
     cluster: Option<ClusterId>,
     filters: Vec<proto::WatchFilter>,
-    /// Everything up to this revision was handed out or holds nothing of interest. None until the
-    /// first stream has said where it begins.
+    /// All matching changes up to this revision have been delivered. `None` until the first stream reports where it
+    /// starts.
     cursor: Option<u64>,
-    /// Received and not yet handed out, all behind the cursor; and where the cursor goes when the
-    /// last of them is.
+    /// Changes after the cursor that were received but not yet delivered, and the cursor's position once they all are.
     received: VecDeque<proto::WatchEvent>,
     through: u64,
     stream: Option<Stream>,
-    /// Where the last stream was, to try others first.
+    /// The address of the last stream. Other endpoints are tried first.
     last: Option<Arc<str>>,
 }
 
@@ -79,7 +76,7 @@ impl Client {
 }
 
 impl Watch {
-    /// Opens a watch of these changes, for [`Watch::next_event`]; from now on without a revision.
+    /// Opens a watch of these changes, for [`Watch::next_event`]. Without a revision, it starts now.
     pub(crate) async fn open_for(
         client: Client,
         what: proto::watch_filter::What,
@@ -109,8 +106,8 @@ impl Watch {
         Ok(watch)
     }
 
-    /// All changes up to this revision have been reported. A new watch from the next revision continues
-    /// where this one stands.
+    /// All changes up to this revision have been reported. A new watch from the next revision continues where this one
+    /// left off.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.cursor.unwrap_or(0)
@@ -151,7 +148,7 @@ impl Watch {
             };
             match tokio::time::timeout(SILENCE_MAX, stream.responses.message()).await {
                 Ok(Ok(Some(response))) => self.take_in(response),
-                // The node stops, or cut off a slow reader; or it has become silent.
+                // The node is shutting down, has dropped a slow reader, or has stopped responding.
                 Ok(Ok(None) | Err(_)) | Err(_) => self.break_off(),
             }
         }
@@ -174,7 +171,7 @@ impl Watch {
         }
     }
 
-    /// Opens a stream at any node, from the cursor on.
+    /// Opens a stream on any node, starting at the cursor.
     async fn connect(&mut self) -> Result<(), Error> {
         let pool = self.client.pool();
         let started = Instant::now();
@@ -190,7 +187,7 @@ impl Watch {
         loop {
             let request = self.request();
             let cluster = pool.cluster_of_watch(self.cluster.as_ref(), &request)?;
-            // A node that refuses for its lack of memory, when all others have been asked.
+            // A node's refusal, such as for compacted history. It is returned only after all other nodes were asked.
             let mut refused = None;
             let mut others_may_answer = false;
             for endpoint in self.in_order(&pool) {
@@ -234,8 +231,8 @@ impl Watch {
         }
     }
 
-    /// All endpoints, in no order, so that watches spread over the nodes; those that failed lately
-    /// behind the others, the one that has just failed last of all.
+    /// Returns all endpoints in random order, so that watches spread over the nodes. Recently failed endpoints come
+    /// after the others, and the one that just failed comes last.
     fn in_order(&self, pool: &Pool) -> Vec<Arc<Endpoint>> {
         let mut endpoints = pool.in_order();
         endpoints.sort_by_cached_key(|endpoint| {
@@ -245,7 +242,7 @@ impl Watch {
         endpoints
     }
 
-    /// What is asked of a node.
+    /// Builds the request for a new stream.
     fn request(&self) -> proto::WatchRequest {
         proto::WatchRequest {
             namespace: self.client.namespace().to_owned(),
@@ -255,7 +252,7 @@ impl Watch {
         }
     }
 
-    /// Opens a stream at one node, and waits until it says where it begins.
+    /// Opens a stream on one node, and waits until it reports its start revision.
     async fn open_at(
         &mut self,
         pool: &Pool,
@@ -280,8 +277,8 @@ impl Watch {
         if self.cluster.is_none() && !header.cluster_id.is_empty() {
             self.cluster = Some(ClusterId::from(header.cluster_id));
         }
-        // What a watch from now on begins with. Afterwards it is the node that says again what we
-        // have asked for.
+        // A watch that starts now takes its cursor from this header. On later streams, the node only echoes the
+        // requested position.
         self.cursor.get_or_insert(header.revision);
         self.through = self.through.max(self.cursor.unwrap_or(0));
         Ok(responses)

@@ -1,11 +1,11 @@
-//! Whether the endpoints that a client was given belong to one cluster.
+//! Checks that a client's configured endpoints belong to one cluster.
 //!
-//! The first answer decides which cluster a client uses. Before that answer is handed out, the other
-//! configured endpoints are asked once whose they are; if another cluster lives there, the call fails and
-//! names both. Otherwise it would depend on chance which of them a program uses.
+//! The first answer decides which cluster a client uses. Before that answer is returned, the other configured endpoints
+//! are asked once for their cluster id. If one differs, the call fails and names both clusters. Otherwise a program
+//! would use one of them at random.
 //!
-//! Endpoints that do not answer about as soon as the first one did hold nobody up: they are not looked at.
-//! A slow first answer may have waited for an election, so its node is asked again to measure the distance.
+//! Endpoints that answer much more slowly than the first are skipped, so that they delay no call. A slow first answer
+//! may have waited for an election, so its node is asked again to measure the round-trip time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,21 +23,20 @@ use crate::engine::pool::Pool;
 use crate::engine::rpc;
 use crate::ground::Error;
 
-/// Shortest time that the other endpoints have to answer: what a busy machine takes, connecting included.
+/// Minimum time to wait for the other endpoints: enough for a busy machine to connect and answer.
 const WAIT_MIN: Duration = Duration::from_millis(250);
-/// Longest time.
+/// Maximum time to wait for the other endpoints.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// How many round trips the other endpoints get: one each for TCP, TLS and the call, and one to spare.
 const ROUND_TRIPS: u32 = 4;
-/// How long the endpoints count as divided before they are asked again.
+/// How long a failed check is cached before the endpoints are asked again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// What is known about the endpoints of a client.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointCheck {
     is_certain: AtomicBool,
-    /// The last time that two clusters answered. Whoever asks the endpoints holds it meanwhile, across these
-    /// calls: the others wait for the result.
+    /// The time and error of the last failed check. Held during a check, so that other callers wait for its result.
     divided: Mutex<Option<(Instant, Error)>>,
 }
 
@@ -46,7 +45,7 @@ impl EndpointCheck {
         self.is_certain.load(Ordering::Acquire)
     }
 
-    /// Makes sure of it, once a first answer has come, which took so long.
+    /// Runs the check. Call it after the first answer, which took `first_took`.
     ///
     /// # Errors
     /// Refused as `TWO_CLUSTERS`.
@@ -72,11 +71,11 @@ impl EndpointCheck {
         if let Some((elsewhere, other)) = strangers.into_iter().next() {
             let error = two_clusters((&address, &own), (elsewhere.address(), &other));
             *divided = Some((Instant::now(), error.clone()));
-            // Whichever answers next is the first again.
+            // Let the next answer choose the cluster again.
             pool.forget_cluster();
             return Err(error);
         }
-        // So that a cluster that is restored there is recognised, even if the first endpoint stays dead.
+        // Record their cluster, so that a cluster restored there is recognised even if the first endpoint stays down.
         for (endpoint, _) in ours {
             endpoint.note_cluster(&own, true);
         }
@@ -85,7 +84,8 @@ impl EndpointCheck {
     }
 }
 
-/// Ends when the other endpoints have had their time: after `wait`, or earlier if the `first` one is near.
+/// Completes when it is time to stop waiting for the other endpoints: after `wait`, or sooner if `first` has a short
+/// round trip.
 async fn patience(first: Arc<Endpoint>, wait: Duration) {
     let began = Instant::now();
     let measure = async {
@@ -100,7 +100,7 @@ async fn patience(first: Arc<Endpoint>, wait: Duration) {
     tokio::time::sleep_until(began + needed.unwrap_or(wait).clamp(WAIT_MIN, wait)).await;
 }
 
-/// The cluster that an endpoint belongs to, if it says so before `patience` ends, which is within `wait`.
+/// Returns an endpoint's cluster, if it answers before `patience` completes. That takes at most `wait`.
 async fn ask_for_cluster(
     endpoint: Arc<Endpoint>,
     wait: Duration,
@@ -109,7 +109,7 @@ async fn ask_for_cluster(
     let ask = async {
         let connection = endpoint.connection().await.ok()?;
         let answer = rpc::send(&connection, proto::StatusRequest {}, wait, None).await;
-        // Most clients never need it again.
+        // Most clients never use this connection again.
         endpoint.forget(&connection);
         Some(answer.ok()?.header?.cluster_id)
     };

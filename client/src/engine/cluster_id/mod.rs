@@ -12,16 +12,16 @@ use std::sync::Arc;
 use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
 
-/// Names the cluster that a call is meant for; any other one refuses it.
+/// The metadata key that names a call's cluster. Any other cluster refuses the call.
 const CLUSTER: &str = "holdfast-cluster";
 
-/// A cluster's id, as nodes spell it.
+/// A cluster id, in the text form that nodes use.
 pub(crate) type ClusterId = Arc<str>;
 
-/// A request, or a stream of them, that names its cluster.
+/// Wraps a message, or a stream of messages, in a request that names its cluster.
 pub(crate) fn meant_for<T>(cluster: Option<&ClusterId>, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    // An id that is no text for metadata is none that a node of ours has.
+    // Real cluster ids are always valid metadata text.
     let named = cluster.and_then(|cluster| AsciiMetadataValue::try_from(&**cluster).ok());
     if let Some(named) = named {
         request.metadata_mut().insert(CLUSTER, named);

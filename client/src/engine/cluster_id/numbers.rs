@@ -1,21 +1,20 @@
-//! Numbers that mean something in one cluster only: ids, leases, revisions.
+//! Tracks numbers that are valid in only one cluster: ids, leases and revisions.
 //!
-//! Every cluster counts from 1, so the numbers of two clusters look alike. A client that has talked to one
-//! cluster only takes any number from its program. Once another cluster has replaced that one, the client
-//! takes only numbers that the new cluster has told it, and refuses all others: the program has to look
-//! them up again.
+//! Every cluster counts from 1, so the numbers of two clusters look alike. A client that has only ever talked to one
+//! cluster accepts any number from its program. After a switch of cluster, it accepts only numbers that the new cluster
+//! has returned. The program must look up all others again.
 //!
-//! Invariant: a number that the present cluster has told is never refused.
+//! Invariant: a number that the current cluster has returned is never refused.
 //!
-//! What it cannot notice: an old number that the new cluster has told as well, for something else.
+//! Limitation: an old number goes unnoticed if the new cluster has returned the same number for something else.
 
 use std::collections::BTreeMap;
 
-/// Most ranges of numbers that are remembered: some megabytes. Ids come in a row mostly, so that a listing of
-/// any length takes a few.
+/// Maximum number of ranges to remember (a few megabytes). Ids are mostly consecutive, so even a long listing needs
+/// only a few ranges.
 const RANGES_MAX: usize = 100_000;
 
-/// What a number is the number of.
+/// What a number identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sort {
     Object,
@@ -28,32 +27,32 @@ pub(crate) enum Sort {
     Node,
 }
 
-/// A message, whose numbers can be looked at.
+/// A message that exposes the cluster-specific numbers in it.
 pub(crate) trait Numbered {
-    /// Calls `each` with the first and the last of numbers in a row.
+    /// Calls `each` with the first and last number of each consecutive range.
     fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64));
 }
 
-/// The numbers that a cluster has told.
+/// The numbers that a cluster has returned.
 #[derive(Debug, Default)]
 pub(crate) struct KnownNumbers {
-    /// The last number of each range, by its first. No two ranges touch.
+    /// Maps the first number of each range to its last. No two ranges touch.
     ranges: BTreeMap<(Sort, u64), u64>,
 }
 
 impl KnownNumbers {
-    /// Takes in an answer and the revision that it is of.
+    /// Records an answer's numbers and its revision.
     pub(crate) fn take_in(&mut self, revision: u64, answer: &impl Numbered) {
         self.add(Sort::Revision, revision, revision);
         answer.numbers(&mut |sort, first, last| self.add(sort, first, last));
     }
 
-    /// Whether a watch can begin at this revision: one that was told, or the next one.
+    /// Whether a watch can start at this revision: it must be one that the cluster returned, or the next one.
     pub(crate) fn has_revision(&self, from: u64) -> bool {
         [from, from.saturating_sub(1)].iter().any(|known| self.has(Sort::Revision, *known, *known))
     }
 
-    /// Whether all numbers of a message were told.
+    /// Whether the cluster has returned every number in the message.
     pub(crate) fn covers(&self, message: &impl Numbered) -> bool {
         let mut covers = true;
         message.numbers(&mut |sort, first, last| covers &= self.has(sort, first, last));
@@ -64,7 +63,7 @@ impl KnownNumbers {
         self.before(sort, first).is_some_and(|(_, end)| last <= end)
     }
 
-    /// The last range that begins at this number or before it.
+    /// The last range that starts at or before `number`.
     fn before(&self, sort: Sort, number: u64) -> Option<(u64, u64)> {
         let (&(_, first), &last) = self.ranges.range((sort, 0)..=(sort, number)).next_back()?;
         Some((first, last))
@@ -74,7 +73,7 @@ impl KnownNumbers {
         if self.has(sort, first, last) {
             return;
         }
-        // A full memory takes a gap for told, rather than forget what was.
+        // When full, treat the gap as returned rather than forget a number.
         let is_full = self.ranges.len() >= RANGES_MAX;
         let (mut first, mut last) = (first, last);
         match self.before(sort, first) {
@@ -97,7 +96,7 @@ impl KnownNumbers {
     }
 }
 
-/// A field that holds numbers; 0 is none.
+/// A field that holds numbers. 0 means unset.
 pub(crate) trait Field {
     fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64));
 }
@@ -112,7 +111,7 @@ impl Field for u64 {
 
 impl Field for i64 {
     fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64)) {
-        // A negative id is none in any cluster, and each refuses it.
+        // A negative id is invalid in every cluster, so let the cluster refuse it.
         u64::try_from(*self).unwrap_or(0).each(sort, each);
     }
 }
@@ -141,8 +140,8 @@ impl<M: Numbered> Numbered for Vec<M> {
     }
 }
 
-/// Says of messages which fields are numbers and, behind a semicolon, which are messages with numbers. Each service
-/// does so in its own file; a call whose messages are missing does not compile.
+/// Declares which fields of a message are numbers and, after a semicolon, which are nested messages with numbers. Each
+/// service does this in its own file. A call whose messages are not declared does not compile.
 macro_rules! numbered {
     ($($message:ident { $($field:ident: $sort:ident),* $(; $($part:ident),+)? })*) => {
         $(impl $crate::engine::Numbered for holdfast_proto::v1::$message {
@@ -193,7 +192,7 @@ mod tests {
         known.add(Sort::Lease, 1, 1);
         assert_eq!(known.ranges.len(), RANGES_MAX);
         assert!(known.has(Sort::Lease, 1, 3));
-        // The first of its sort finds nothing to be added to.
+        // The first number of its kind has no range to extend.
         known.add(Sort::Object, 1, 1);
         assert!(known.has(Sort::Object, 1, 1));
     }
@@ -214,7 +213,7 @@ mod tests {
         assert!(known.covers(&request));
         assert!(known.has_revision(7) && known.has_revision(8));
         assert!(!known.has_revision(6) && !known.has_revision(9));
-        // 0 stands for none.
+        // 0 means unset.
         assert!(known.covers(&proto::ListObjectsRequest::default()));
         let leased = proto::LeaseIdsResponse { first_id: 10, count: 2, ..Default::default() };
         known.take_in(7, &leased);

@@ -1,15 +1,18 @@
-//! Which cluster a client talks to, and when another one has replaced it.
+//! Tracks which cluster a client talks to, and detects when another has replaced it.
 //!
-//! The first cluster that answers is the client's. Calls name it, and any other cluster refuses them. When a
-//! new cluster was formed at the addresses of the old one, the client changes over: most of the configured
-//! endpoints answer for the new cluster, one of them at least answered for the old one before, and the old
-//! one answers nowhere. As long as the old cluster may only be out of reach, the client stays with it.
-//! Of a recovered cluster and the one that it replaces, a client always takes the recovered one.
+//! The client adopts the first cluster that answers. Calls carry its id, and any other cluster refuses them. The client
+//! switches to a new cluster at the same addresses when all of these hold:
+//! - Most of the configured endpoints answer for the new cluster.
+//! - At least one of them used to answer for the old cluster.
+//! - The old cluster answers nowhere.
+//!
+//! The client stays with the old cluster as long as it might only be unreachable. It always prefers a recovered cluster
+//! to the one it was recovered from.
 //!
 //! Invariants:
-//! - A client never goes back to a cluster that it has left. So it does not hop between two clusters that
-//!   share an address, say behind a load balancer.
-//! - A call that belongs to one cluster is never carried out in another one.
+//! - A client never returns to a cluster that it has left. So it does not alternate between two clusters that share an
+//!   address, for example behind a load balancer.
+//! - A call that belongs to one cluster is never executed in another.
 
 use std::sync::Arc;
 
@@ -21,32 +24,32 @@ use super::numbers::{KnownNumbers, Numbered};
 use crate::engine::endpoint::Endpoint;
 use crate::ground::{Error, Header};
 
-/// Most clusters that are remembered as left; further ones take the place of the oldest.
+/// Maximum number of former clusters to remember. The oldest is forgotten first.
 const LEFT_MAX: usize = 64;
 
 /// The cluster that a client talks to.
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
-    /// None until a node has answered.
+    /// `None` until a node has answered.
     present: Option<ClusterId>,
     left: Vec<ClusterId>,
-    /// What the present cluster has told; kept only once another one was left.
+    /// The numbers that the current cluster has returned. Tracked only after a switch of cluster.
     known: KnownNumbers,
 }
 
-/// What the answer of a node means for the client.
+/// What a node's answer means for the client.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Heard {
     /// The node belongs to the client's cluster.
     Ours,
-    /// Its cluster has replaced the client's, just now.
+    /// The client has just switched to the node's cluster.
     ChangedOver,
-    /// It belongs to another cluster, as this text says.
+    /// The node belongs to another cluster. The text is the error message.
     Foreign(String),
 }
 
 impl Tracker {
-    /// As if this cluster had answered first.
+    /// Starts as if `cluster` had answered first.
     pub(crate) fn at(cluster: Option<ClusterId>) -> Tracker {
         Tracker { present: cluster, ..Tracker::default() }
     }
@@ -55,12 +58,12 @@ impl Tracker {
         self.present.as_ref()
     }
 
-    /// Forgets the cluster, which was the first one: the next answer decides anew.
+    /// Forgets the first cluster, so that the next answer chooses again.
     pub(crate) fn forget(&mut self) {
         self.present = None;
     }
 
-    /// A node at `source`, one of `endpoints`, has answered for this cluster.
+    /// Records that the node at `source`, one of `endpoints`, answered for `cluster`.
     pub(crate) fn hear(
         &mut self,
         cluster: &str,
@@ -91,10 +94,10 @@ impl Tracker {
         Heard::Foreign(text)
     }
 
-    /// The only cluster that a request may go to, because of the numbers in it; none if it has none.
+    /// Returns the cluster that a request is bound to by its ids or other numbers, or `None` if it has no numbers.
     ///
     /// # Errors
-    /// Refused as `OTHER_CLUSTER` if the numbers are of a cluster that was replaced.
+    /// Refused as `OTHER_CLUSTER` if the numbers belong to a cluster that was replaced.
     pub(crate) fn of(&self, request: &impl Numbered) -> Result<Option<ClusterId>, Error> {
         let mut has_numbers = false;
         request.numbers(&mut |_, _, _| has_numbers = true);
@@ -106,11 +109,11 @@ impl Tracker {
         }
     }
 
-    /// The cluster that a watch is to go to, which has watched this one before, if any.
+    /// Returns the cluster that a watch must be sent to. `watched` is the cluster it has watched so far, if any.
     ///
     /// # Errors
-    /// Refused as `COMPACTED` if what it is to go on behind is of a cluster that was replaced, and as
-    /// `OTHER_CLUSTER` if its filters are.
+    /// Refused as `COMPACTED` if the revision to resume from belongs to a cluster that was replaced, and as
+    /// `OTHER_CLUSTER` if the ids in its filters do.
     pub(crate) fn of_watch(
         &self,
         watched: Option<&ClusterId>,
@@ -148,21 +151,22 @@ impl Tracker {
     }
 }
 
-/// Whether `new` is where `old` was, and `old` nowhere; or whether it was recovered from `old`.
+/// Whether `new` has replaced `old`: it was recovered from `old`, or it answers at the addresses of `old` while `old`
+/// answers nowhere.
 fn is_replaced(old: &ClusterId, new: &ClusterId, endpoints: &[Arc<Endpoint>]) -> bool {
     if succeeds(new, old) || succeeds(old, new) {
         return succeeds(new, old);
     }
     let is_there = |endpoint: &&Arc<Endpoint>| endpoint.cluster().as_ref() == Some(new);
     let configured = || endpoints.iter().filter(|endpoint| !endpoint.is_learned());
-    // The others might be a quorum that is out of reach for a moment.
+    // Require a majority: otherwise the rest might be a quorum that is briefly unreachable.
     2 * configured().filter(is_there).count() > configured().count()
         && endpoints.iter().any(|e| is_there(&e) && e.own_cluster().as_ref() == Some(old))
         && endpoints.iter().all(|endpoint| is_there(&endpoint) || endpoint.is_avoided())
 }
 
-/// The error of a watch of cluster `watched`, when the client talks to cluster `present`. Whoever watches has
-/// to do what is to be done after any gap, and so gets the same reason.
+/// The error for a watch of cluster `watched` when the client now talks to `present`. The watcher must recover as after
+/// any other gap, so it gets the same reason.
 fn watched_other(watched: &str, present: &str) -> Error {
     let message = format!(
         "the watched cluster {watched} has been replaced by cluster {present}; read the state and \

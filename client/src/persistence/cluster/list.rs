@@ -1,9 +1,9 @@
-//! What objects there are, all as they were at one revision.
+//! Lists the objects in a cluster, at a single revision.
 //!
 //! # Invariants
-//! - All that one listing hands out is of one revision, whatever becomes of the nodes that it comes from.
-//! - The cluster reads no revision but its newest. A listing that broke off after some of it was handed out is
-//!   therefore gone on with if nothing has been written meanwhile, which is seen by the revision, and else ends.
+//! - All results of one listing are from the same revision, even if nodes fail.
+//! - The cluster can only read its latest revision. A listing that breaks after returning some results therefore
+//!   resumes only if the revision is unchanged. Otherwise it fails.
 
 use std::collections::VecDeque;
 
@@ -43,7 +43,7 @@ impl ClusterStore {
         self.stream(filter, Detail::Records, listed_of)
     }
 
-    /// All that pass a filter. A stream that breaks is begun anew, at another node if need be.
+    /// Returns all objects that match a filter. A broken stream is restarted, on another node if needed.
     async fn list_all<T>(
         &self,
         filter: &Filter,
@@ -79,14 +79,14 @@ impl ClusterStore {
         Ok(records)
     }
 
-    /// One by one, as [`ClusterStore::next`] finds them.
+    /// Streams the objects that [`ClusterStore::next`] returns.
     fn stream<T: Send + 'static>(
         &self,
         filter: Filter,
         detail: Detail,
         read: fn(proto::ObjectRecord) -> Result<T, Error>,
     ) -> BoxStream<'_, Result<T, Error>> {
-        // Nothing is of the class without a name, with which the cluster would list all.
+        // No object has an empty class name, but the cluster would treat it as "list all".
         let is_empty = filter.class_name.as_deref() == Some("");
         let listing = (!is_empty).then(|| Listing::new(filter, detail));
         stream::unfold(listing, move |listing| async move {
@@ -100,8 +100,8 @@ impl ClusterStore {
         .boxed()
     }
 
-    /// The next one. A stream that breaks is opened anew, at another node if need be, behind what has been
-    /// handed out; what has been cannot be taken back, so that the listing then goes on only at its revision.
+    /// Returns the next object. A broken stream is reopened after the last returned object, on another node if needed.
+    /// Once objects have been returned, the listing can continue only at their revision.
     async fn next(&self, listing: &mut Listing) -> Result<Option<proto::ObjectRecord>, Error> {
         let began = Instant::now();
         let deadline = Deadline::after(self.inner.config.call_timeout);
@@ -136,7 +136,7 @@ impl ClusterStore {
         }
     }
 
-    /// Takes in a stream that begins behind what was handed out, unless that is of another revision.
+    /// Continues with a stream that starts after the last returned object. Fails if its revision differs.
     fn go_on(&self, listing: &mut Listing, parts: Parts<Response>) -> Result<(), Error> {
         let (revision, parts) = (parts.header().revision, Source::Open(Box::new(parts)));
         let before = std::mem::replace(&mut listing.source, parts);
@@ -171,23 +171,23 @@ impl ClusterStore {
     }
 }
 
-/// What is asked for of each object.
+/// How much detail to fetch for each object.
 #[derive(Debug, Clone, Copy)]
 enum Detail {
     Ids,
     Records,
 }
 
-/// A listing on its way.
+/// A listing in progress.
 struct Listing {
     filter: Filter,
     detail: Detail,
     source: Source,
-    /// What has come and was not handed out.
+    /// Records received but not yet returned.
     records: VecDeque<proto::ObjectRecord>,
-    /// Of all that was handed out.
+    /// The revision of all records returned so far.
     revision: u64,
-    /// How many were handed out, and the last of them; 0 as long as none was.
+    /// The number of records returned, and the id of the last one. Both start at 0.
     handed_out: u64,
     last_id: u64,
 }

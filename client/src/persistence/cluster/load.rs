@@ -1,4 +1,4 @@
-//! The way out: level by level, one request each.
+//! Loads object trees from a cluster, with one request per level.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +13,23 @@ use crate::persistence::id::Id;
 use crate::persistence::record::{BODY_BYTES_MAX, Record};
 use crate::persistence::tree::{Growing, Stored, Tree};
 
-/// Most objects that one request asks for.
+/// Maximum number of objects in one request.
 const IDS_MAX: usize = 65_536;
-/// How often a load is begun whose objects are changed under it.
+/// Maximum tries for a load whose objects change concurrently.
 const TRIES_MAX: u32 = 16;
-/// How often one is begun that finds a reference to nothing: the object may have been removed only after
-/// what refers to it was read.
+/// Maximum tries for a load that finds a dangling reference. The object may have been removed only after its parent was
+/// read.
 const ABSENT_MAX: u32 = 3;
 
 /// Objects at one revision.
 struct Level {
     revision: u64,
-    /// By their ids, with the revision that made each; those that are not there are missing.
+    /// The objects by id, each with the revision that wrote it. Objects that do not exist are omitted.
     found: BTreeMap<Id, (u64, Record)>,
 }
 
 impl ClusterStore {
-    /// An object and all that it refers to, as they were when the root was read.
+    /// Loads an object and all objects it refers to, as they were when the root was read.
     pub(super) async fn load_tree(&self, root: Id) -> Result<Tree, Error> {
         let session = self.session();
         let mut absent = 0;
@@ -39,7 +39,7 @@ impl ClusterStore {
                 Tried::Changed => {}
                 Tried::Absent { id, parent } => {
                     absent += 1;
-                    // Nothing else was read before the root.
+                    // A missing root is final, because nothing was read before it.
                     if parent.is_none() || absent == ABSENT_MAX {
                         return Err(Error::Load { id, parent, store: self.inner.name.clone() });
                     }
@@ -76,7 +76,7 @@ impl ClusterStore {
                     let Some((made, record)) = found.remove(id) else {
                         return Ok(Tried::Absent { id: *id, parent: tree.parent(*id) });
                     };
-                    // What has not changed since is as it was then.
+                    // An object that was not written after the root was read is consistent with the root.
                     if made > at {
                         return Ok(Tried::Changed);
                     }
@@ -87,7 +87,7 @@ impl ClusterStore {
         }
     }
 
-    /// Objects at one revision. A stream that breaks is begun anew, at another node if need be.
+    /// Fetches objects at one revision. A broken stream is restarted, on another node if needed.
     async fn fetch(&self, session: &Session, ids: &[Id]) -> Result<Level, Error> {
         let began = Instant::now();
         let deadline = Deadline::after(session.client.call_timeout());
@@ -96,7 +96,7 @@ impl ClusterStore {
                 Ok(level) => return Ok(level),
                 Err(error) => error,
             };
-            // Whoever was not reached has been tried for long enough; a stream that broke has not.
+            // An unreachable cluster has been retried long enough already, but a broken stream has not.
             if deadline.has_passed() || !is_worth_another(&error) {
                 return Err(self.explain(began, error));
             }
@@ -134,22 +134,22 @@ impl ClusterStore {
     }
 }
 
-/// What came of one attempt to load a tree.
+/// The outcome of one attempt to load a tree.
 enum Tried {
     Whole(Tree),
     Changed,
     Absent { id: Id, parent: Option<Id> },
 }
 
-/// A stream that broke, or was not read in time, rather than a refusal.
+/// Whether to retry: the stream broke or was not read in time, and the request itself was not refused.
 pub(super) fn is_worth_another(error: &CallError) -> bool {
     matches!(error, CallError::Unavailable { .. }) || error.reason() == Some("SLOW_READER")
 }
 
-/// A level as its pieces come in.
+/// Assembles a level as its pieces arrive.
 struct Assembly {
     level: Level,
-    /// The object whose body is coming in, and how long that is to be.
+    /// The object whose body is being received, and the body's expected length.
     open: Option<(Id, u64, Record, usize)>,
 }
 
@@ -192,7 +192,7 @@ impl Assembly {
                 Ok(())
             }
             Some(Piece::MissingId(_)) => self.close(),
-            // Of a later release.
+            // A message type from a later release.
             None => Ok(()),
         }
     }

@@ -1,4 +1,4 @@
-//! Where a cluster is, as a URI says it.
+//! Parses and formats the URIs of cluster stores.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::ground::{CALL_TIMEOUT_MAX, ClientConfig};
 use crate::persistence::error::Error;
 use crate::persistence::uri::Uri;
 
-/// The port of a node that is named without one.
+/// The default port of a node.
 const PORT: u16 = 7480;
 
 /// The credential of a `holdfast+tls` store.
@@ -54,7 +54,7 @@ pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<Cl
         config.namespace = own;
     }
     config.call_timeout = wait;
-    // A write may take half of it.
+    // A write's timeout is limited to half of the session's idle time.
     config.session_idle = config.session_idle.max(wait.saturating_mul(2));
     Ok(config)
 }
@@ -75,9 +75,9 @@ fn hosts(uri: &Uri, text: &str) -> Result<Vec<String>, Error> {
         .collect()
 }
 
-/// `host:port`, if it is something like that.
+/// Returns `host:port`, adding the default port if needed, or `None` if the address is invalid.
 fn with_port(host: &str) -> Option<String> {
-    // An address of IPv6 has colons of its own, and brackets around it.
+    // An IPv6 address contains colons, and is enclosed in brackets.
     let behind = host.rfind(']').map_or(0, |bracket| bracket + 1);
     let colon = host[behind..].find(':').map(|at| behind + at);
     let (name, port) = match colon {
@@ -120,7 +120,7 @@ mod tests {
             let made = config(plain).unwrap();
             assert_eq!((made.namespace.as_str(), made.call_timeout), ("default", WAIT));
         }
-        // Writes get all of the time that they are given.
+        // Writes get the full timeout.
         let long = config("holdfast://a:1/n?timeout_s=3600").unwrap();
         assert_eq!(long.session_idle, Duration::from_secs(7200));
     }

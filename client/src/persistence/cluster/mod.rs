@@ -1,15 +1,14 @@
-//! Objects on a cluster.
+//! An object store on a cluster.
 //!
-//! `location` where a cluster is, from a URI · `save` the way in, `upload` of what does not fit into one
-//! request, in `pieces` · `load` the way out · `list` what there is.
+//! `location` parses URIs. `save` writes objects. `upload` handles saves that exceed one request, split up by `pieces`.
+//! `load` reads objects, and `list` lists them.
 //!
 //! # Invariants
-//! - Nothing is sent before the first call, and each call is tried for as long as the store waits; a cluster
-//!   that cannot be reached for longer makes the store *unavailable*, whatever was asked of it.
-//! - Connections, sessions and ids belong to one process; a child that inherits them by a fork makes its
-//!   own.
-//! - What is loaded is true at one revision, level by level: an object that was changed after the root was
-//!   read makes the load begin anew.
+//! - Nothing is sent before the first call. Each call is retried until the store's timeout. If the cluster is
+//!   unreachable for longer, any call fails as *unavailable*.
+//! - Connections, sessions and ids belong to one process. A forked child creates its own.
+//! - A load sees a single revision, although it reads level by level. It restarts if an object changed after the root
+//!   was read.
 
 mod list;
 mod load;
@@ -38,8 +37,8 @@ use super::uri::Uri;
 use crate::engine::{Client, ClusterId, Credential, Numbered, Sort, Write, numbered};
 use crate::ground::{ClientConfig, locked};
 
-/// How long a store waits for its cluster unless it is told otherwise: longer than an election, a restart or
-/// a short failure of a network, so that those who save jobs need not notice.
+/// Default time that a store waits for its cluster. It outlasts an election, a restart or a short network failure, so
+/// that callers need not notice them.
 pub(super) const WAIT: Duration = Duration::from_secs(60);
 
 /// A store of objects on a cluster. Clones share connections, session and ids.
@@ -60,7 +59,7 @@ struct Inner {
     progress: Progress,
 }
 
-/// What one process has.
+/// The state of one process.
 #[derive(Debug, Default)]
 struct Local {
     // A std lock: held to read or replace a pointer, never across an await.
@@ -71,7 +70,7 @@ struct Local {
 #[derive(Debug)]
 struct Session {
     client: Client,
-    // A std lock: held to take ids out of memory.
+    // A std lock, held only to take ids from memory.
     blocks: Mutex<IdBlocks>,
 }
 
@@ -172,7 +171,7 @@ impl ClusterStore {
         self.inner.config.namespace.clone()
     }
 
-    /// An error of the client, as that of a store.
+    /// Converts a client error into a store error.
     fn explain(&self, began: Instant, error: crate::Error) -> Error {
         let store = self.inner.name.clone();
         if let Some(cause) = error.cause() {
@@ -196,7 +195,7 @@ impl ClusterStore {
 }
 
 impl Session {
-    /// Makes a write that comes before all that is saved: whatever becomes of it, nothing is.
+    /// Makes a preparatory write for a save. No object is saved yet, regardless of its outcome.
     async fn prepare<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         self.write(request).await.map_err(|error| {
             if let crate::Error::OutcomeUnknown { cause, header } = error {
@@ -206,7 +205,7 @@ impl Session {
         })
     }
 
-    /// Makes a write, exactly once. One whose session had expired was not carried out, and is made anew.
+    /// Makes a write, exactly once. If its session had expired, it was not executed and is retried.
     async fn write<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         match self.client.write(request.clone()).await {
             Err(crate::Error::SessionExpired { .. }) => self.client.write(request).await,
@@ -214,14 +213,14 @@ impl Session {
         }
     }
 
-    /// The ids of this cluster that are left.
+    /// The unused ids for this cluster.
     fn blocks(&self, cluster: Option<ClusterId>) -> MutexGuard<'_, IdBlocks> {
         let mut blocks = locked(&self.blocks);
         blocks.enter(cluster);
         blocks
     }
 
-    /// Whether an id is of a cluster that another one has replaced.
+    /// Whether an id belongs to a cluster that was replaced.
     fn is_foreign(&self, id: Id) -> bool {
         let named = proto::ObjectRecord { id: id.get(), ..Default::default() };
         self.client.pool().cluster_of(&named).is_err()
@@ -272,7 +271,7 @@ impl Store for ClusterStore {
     }
 
     fn pre_fork(&self) {
-        // The ids that are left are forgone; connections end with the last call that uses them.
+        // Unused ids are discarded. Connections close after the last call that uses them.
         *locked(&self.local().session) = None;
     }
 }
@@ -290,7 +289,7 @@ numbered! {
     AbandonUploadRequest { upload_id: Upload }
     AbandonUploadResponse {}
     LoadObjectsRequest { ids: StoredObject }
-    // The ids that were asked for.
+    // Contains only the requested ids.
     LoadObjectsResponse {}
     RemoveObjectsRequest { ids: StoredObject }
     RemoveObjectsResponse {}

@@ -1,4 +1,4 @@
-//! What an upload sends, in which messages and how much of it at a time.
+//! Splits an upload into messages, and limits how many are in flight.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -7,46 +7,46 @@ use super::save::{BYTES_MAX, OBJECTS_MAX, request_bytes};
 use crate::persistence::id::Id;
 use crate::persistence::record::Record;
 
-/// Longest chunk, in bytes (512 KiB); shorter bodies go along with their objects.
+/// Maximum chunk size in bytes (512 KiB). Shorter bodies are sent inline with their objects.
 const CHUNK_BYTES: usize = 512 << 10;
-/// How much may be on its way, in bytes (4 MiB): what a quick network and disk take in within a sync.
+/// Maximum bytes in flight (4 MiB): about what a fast network and disk handle during one sync.
 const WINDOW_BYTES: usize = 4 << 20;
-/// How many pieces may be on their way.
+/// Maximum number of pieces in flight.
 pub(super) const WINDOW_PIECES: usize = 64;
 
-/// What one message stages, by places among the records.
+/// The content of one message, given as indexes into the records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Piece {
     /// Bytes of a record's body.
     Chunk { place: usize, bytes: Range<usize> },
-    /// Whole objects, bodies and all.
+    /// Whole objects, including their bodies.
     Objects(Vec<usize>),
     /// Objects whose bodies are chunks.
     Chunked(Vec<usize>),
 }
 
-/// Pieces, of which a beginning is answered.
+/// The send queue for pieces, which are acknowledged in order.
 pub(super) struct Queue<'a> {
     pieces: &'a [Piece],
-    /// How many others came before them.
+    /// The number of pieces sent before this queue's.
     before: usize,
     answered: usize,
-    /// Sizes of those that were sent and not answered.
+    /// Sizes of the pieces in flight.
     in_flight: VecDeque<usize>,
 }
 
 impl<'a> Queue<'a> {
-    /// Of pieces whose numbers follow so many others.
+    /// Creates a queue whose numbering continues after `before` earlier pieces.
     pub(super) fn new(pieces: &'a [Piece], before: usize) -> Queue<'a> {
         Queue { pieces, before, answered: 0, in_flight: VecDeque::new() }
     }
 
-    /// How many are answered.
+    /// The number of acknowledged pieces.
     pub(super) fn answered(&self) -> usize {
         self.answered
     }
 
-    /// What was sent and not answered is to be sent again.
+    /// Rewinds, so that unacknowledged pieces are sent again.
     pub(super) fn begin_again(&mut self) {
         self.in_flight.clear();
     }
@@ -68,7 +68,7 @@ impl<'a> Queue<'a> {
         })
     }
 
-    /// The piece that this answers; none if it was not its turn.
+    /// Acknowledges a piece and returns it, or returns `None` if the answer is out of order.
     pub(super) fn answer(&mut self, number: u64) -> Option<&'a Piece> {
         let expected = u64::try_from(self.before + self.answered + 1).ok()?;
         if number != expected || self.in_flight.pop_front().is_none() {
@@ -80,7 +80,7 @@ impl<'a> Queue<'a> {
 }
 
 impl Piece {
-    /// About how large its message is.
+    /// The approximate size of the piece's message.
     fn bytes(&self) -> usize {
         match self {
             Piece::Chunk { bytes, .. } => bytes.len(),
@@ -89,7 +89,7 @@ impl Piece {
     }
 }
 
-/// How much of bodies a piece brings.
+/// The number of body bytes in a piece.
 pub(super) fn body_bytes(piece: &Piece, records: &[(Id, Record)]) -> usize {
     match piece {
         Piece::Chunk { bytes, .. } => bytes.len(),
@@ -98,9 +98,9 @@ pub(super) fn body_bytes(piece: &Piece, records: &[(Id, Record)]) -> usize {
     }
 }
 
-/// What has to be sent: first bodies, some with their objects, and then the objects that name chunks.
+/// Plans the two phases of an upload: first chunks and small objects, then the objects that refer to chunks.
 pub(super) fn plan(records: &[(Id, Record)]) -> (Vec<Piece>, Vec<Piece>) {
-    /// Bytes of a chunk's name.
+    /// Size of a chunk's hash in bytes.
     const HASH_BYTES: usize = 32;
     let (mut bodies, mut whole, mut chunked) = (Vec::new(), Batches::default(), Batches::default());
     for (place, (_, record)) in records.iter().enumerate() {
@@ -119,11 +119,11 @@ pub(super) fn plan(records: &[(Id, Record)]) -> (Vec<Piece>, Vec<Piece>) {
     (bodies, chunked.batches.into_iter().map(Piece::Chunked).collect())
 }
 
-/// Objects by messages that hold no more than they may.
+/// Groups objects into messages within the request limits.
 #[derive(Default)]
 struct Batches {
     batches: Vec<Vec<usize>>,
-    /// Of the last one.
+    /// The size of the last batch.
     bytes: usize,
 }
 
@@ -146,7 +146,7 @@ impl Batches {
 
 #[cfg(test)]
 mod tests {
-    //! What is sent in which message, and how much of it at a time.
+    //! Tests of how uploads are split into messages, and of the send window.
 
     use std::collections::BTreeMap;
 
@@ -171,7 +171,7 @@ mod tests {
             .collect();
         assert_eq!((lengths, names), (vec![1024, 1024, 452], Vec::new()));
 
-        // Class and body together: the second one fills the message to its last byte.
+        // Counting class and body, the second object fills the message exactly.
         let half = (BYTES_MAX / 2) - 4;
         let (bodies, _) = plan(&[record(0, half), record(1, half), record(2, 0)]);
         assert_eq!(bodies, [Piece::Objects(vec![0, 1]), Piece::Objects(vec![2])]);
@@ -204,7 +204,7 @@ mod tests {
         assert!(queue.answer(6).is_none());
         assert_eq!(queue.next().map(|(number, _)| number), Some(14));
         assert!(queue.next().is_none());
-        // Another stream begins with what was not answered.
+        // A new stream starts with the first unacknowledged piece.
         queue.begin_again();
         assert!(queue.answer(7).is_none(), "nothing was sent");
         assert_eq!(queue.next().map(|(number, _)| number), Some(7));

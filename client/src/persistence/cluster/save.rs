@@ -1,4 +1,4 @@
-//! The way in: ids, and then one request, or an upload where that would be too large.
+//! Saves objects to a cluster: assigns ids, then sends one request, or an upload if that would be too large.
 
 use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
@@ -13,26 +13,26 @@ use crate::persistence::id::Id;
 use crate::persistence::persistable::Persistable;
 use crate::persistence::record::Record;
 
-/// Most objects of one request.
+/// Maximum number of objects in one request.
 pub(super) const OBJECTS_MAX: usize = 1024;
-/// Most bytes of bodies, classes and metadata of one request (1 MiB).
+/// Maximum bytes of bodies, classes and metadata in one request (1 MiB).
 pub(super) const BYTES_MAX: usize = 1 << 20;
-/// How many ids are leased at a time, if no more are needed: a save in 256 pays for them.
+/// Minimum number of ids leased at a time, so that only one save in 256 pays for a lease.
 const BLOCK: usize = 256;
-/// Most ids that one lease gives.
+/// Maximum number of ids in one lease.
 const LEASE_MAX: usize = 65_536;
-/// How often an upload is begun anew that lapsed while the cluster could not be reached.
+/// Maximum tries for an upload that expires while the cluster is unreachable.
 const UPLOADS_MAX: u32 = 3;
 
 impl ClusterStore {
-    /// Saves an object and all that it refers to, the root under this id if it is given.
+    /// Saves an object and all objects it refers to. If an id is given, the root is saved under it.
     pub(super) async fn put(
         &self,
         root: Option<Id>,
         object: &dyn Persistable,
     ) -> Result<Id, Error> {
         match self.try_put(root, object).await {
-            // Another cluster has replaced the one that the ids were of. This time they are new.
+            // The cluster that issued the ids was replaced. Retry with new ids.
             Err(error) if error.of_call().is_some_and(CallError::is_of_other_cluster) => {
                 self.try_put(root, object).await
             }
@@ -56,7 +56,7 @@ impl ClusterStore {
         Ok(id)
     }
 
-    /// So many ids that nobody has had.
+    /// Returns `count` unused ids.
     async fn fresh(&self, session: &Session, count: usize) -> Result<Vec<Id>, Error> {
         let mut ids = Vec::with_capacity(count);
         while ids.len() < count {
@@ -110,7 +110,7 @@ impl ClusterStore {
         loop {
             match upload::run(session, &self.namespace(), records, &self.inner.progress).await {
                 Ok(()) => return Ok(()),
-                // Nothing of it is there, and nothing will be.
+                // No part of the expired upload is visible or ever will be.
                 Err(Halt::Lapsed(_)) if begun < UPLOADS_MAX => begun += 1,
                 Err(Halt::Lapsed(error) | Halt::Failed(error)) => {
                     return Err(self.explain(began, error));
@@ -120,7 +120,7 @@ impl ClusterStore {
     }
 }
 
-/// What an object adds to a request, as the cluster counts it.
+/// An object's size in a request, as the cluster counts it.
 pub(super) fn request_bytes(record: &Record) -> usize {
     let Record { class_name, metadata, body } = record;
     let metadata: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();

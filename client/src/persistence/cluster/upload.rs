@@ -1,18 +1,17 @@
-//! Objects that do not fit into one request: staged piece by piece, and then made visible together.
+//! Uploads objects that do not fit into one request. They are staged in pieces, then committed atomically.
 //!
 //! # The model
-//! The pieces are numbered. The cluster answers them in order, each once it is durable, so what it has
-//! answered is always a beginning of them. A stream that breaks or falls silent is followed by another one,
-//! to another node if there is one, from the first piece on that was not answered; pieces that come twice
-//! change nothing.
+//! Pieces are numbered. The cluster acknowledges them in order, each once it is durable, so the acknowledged pieces
+//! always form a prefix. If a stream breaks or stalls, a new one is opened, to another node if possible. It resumes at
+//! the first unacknowledged piece. Duplicate pieces have no effect.
 //!
-//! What has to be sent is in `pieces`: large bodies come as chunks, named by their hashes, and the objects
-//! that name them only when all chunks have been answered: so a chunk that is named is there, whatever
-//! happened to the streams.
+//! `pieces` decides what to send. Large bodies are sent as chunks, identified by their hashes. Objects that refer to
+//! chunks are sent only after all chunks are acknowledged, so a referenced chunk always exists, even after broken
+//! streams.
 //!
 //! # Invariants
-//! - Beside the records only what is on its way is in memory.
-//! - It is given up when no piece has been answered for as long as a call may take.
+//! - Apart from the records, only the pieces in flight are in memory.
+//! - An upload fails if no piece is acknowledged within the call timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,17 +28,17 @@ use crate::ground::{Deadline, Error, Header};
 use crate::persistence::id::Id;
 use crate::persistence::record::Record;
 
-/// Silence after which another node is tried: longer than an election, and than a slow disk takes for what
-/// is on its way.
+/// How long to wait for an answer before trying another node. Longer than an election, and longer than a slow disk
+/// needs for the pieces in flight.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// How long the end of an upload that failed may take; it lapses by itself anyway.
+/// Timeout for abandoning a failed upload, which would expire anyway.
 const ABANDON_WITHIN: Duration = Duration::from_secs(1);
 
-/// Why an upload ended early; nothing of it is there.
+/// Why an upload ended early, without making any object visible.
 pub(super) enum Halt {
-    /// It was over on the cluster's side before it was committed: it can be begun anew.
+    /// The upload expired in the cluster before it was committed. It can be restarted.
     Lapsed(Error),
-    /// It failed, or nobody knows.
+    /// The upload failed, or its outcome is unknown.
     Failed(Error),
 }
 
@@ -77,13 +76,13 @@ fn halt(error: Error) -> Halt {
 
 struct Upload<'a> {
     session: &'a Session,
-    /// Where it was opened; none if the node did not say.
+    /// The cluster in which the upload was opened, or `None` if the node did not report it.
     cluster: Option<ClusterId>,
     namespace: String,
     upload_id: u64,
     records: &'a [(Id, Record)],
     progress: &'a Progress,
-    /// Of the chunks of large bodies, by the place of their records; each once it is first sent.
+    /// Chunk hashes of large bodies, by record index. Each is computed when the chunk is first sent.
     hashes: BTreeMap<(usize, usize), Vec<u8>>,
 }
 
@@ -108,7 +107,7 @@ impl Upload<'_> {
         self.session.write(request).await.map(drop)
     }
 
-    /// Tells the cluster that nothing more will come, if it listens.
+    /// Tells the cluster that the upload is abandoned. Best effort.
     async fn abandon(&self) {
         let request = proto::AbandonUploadRequest {
             context: None,
@@ -119,7 +118,7 @@ impl Upload<'_> {
         let _lapses = client.write(request).await;
     }
 
-    /// Stages pieces, whose numbers follow these that came before, until all are answered.
+    /// Stages pieces until all are acknowledged. Their numbering continues after `before` earlier pieces.
     async fn stage_all(&mut self, pieces: &[Piece], before: usize) -> Result<(), Error> {
         let pool = self.session.client.pool();
         let wait = self.session.client.call_timeout();
@@ -164,13 +163,13 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Sends what is not answered to one node, until all is answered or the stream breaks.
+    /// Sends the unacknowledged pieces to one node, until all are acknowledged or the stream breaks.
     async fn stream(&mut self, endpoint: &Endpoint, queue: &mut Queue<'_>) -> Result<(), Answer> {
         let connection = endpoint.connection().await?;
         let failed = |status: Status| endpoint.failed(&connection, &status);
         queue.begin_again();
         let (send, requests) = mpsc::channel(WINDOW_PIECES);
-        // The node may answer only once it has got something.
+        // The node may not answer until it has received a message.
         self.fill(queue, &send);
         let mut client = stub!(objects_client::ObjectsClient, connection.channel.clone());
         let requests = meant_for(self.cluster.as_ref(), ReceiverStream::new(requests));
@@ -183,7 +182,7 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Sends as much as may be on its way.
+    /// Sends pieces until the window is full.
     fn fill(&mut self, queue: &mut Queue<'_>, send: &mpsc::Sender<proto::UploadRequest>) {
         while let Some((number, piece)) = queue.next() {
             let staged = self.message(piece);
@@ -191,8 +190,7 @@ impl Upload<'_> {
             let namespace = self.namespace.clone();
             let (upload_id, staged) = (self.upload_id, Some(staged));
             let request = proto::UploadRequest { namespace, upload_id, number, staged };
-            // There is room for all that may be on its way. A stream that has ended says why when it is
-            // read.
+            // The channel fits a full window. If the stream has ended, the next read reports why.
             let _ended = send.try_send(request);
         }
     }
@@ -252,7 +250,7 @@ impl Upload<'_> {
     }
 }
 
-/// The next answer; a stream that ends before the last one was cut.
+/// Returns the next answer. A stream that ends before the last answer counts as broken.
 async fn next(
     responses: &mut Streaming<proto::UploadResponse>,
 ) -> Result<proto::UploadResponse, Status> {

@@ -1,20 +1,19 @@
-//! A directory of objects: what is in it, and how it changes, also under many processes.
+//! The layout of an object directory, and how concurrent processes change it safely.
 //!
 //! ```text
-//! lock                    held by flock: shared by readers, exclusively by whoever changes something
-//! next-id                 the first id that was not given out yet
+//! lock                    locked with flock: shared by readers, exclusive for writers
+//! next-id                 the first id that has not been issued
 //! 1000000000000000        an object
-//! aside/<random>/<id>     objects on their way in; the directory is locked by the process that writes it
-//! commit/<id>             objects that are in, and have not been moved to their places yet
+//! aside/<random>/<id>     staged objects; the writing process locks the directory
+//! commit/<id>             committed objects that have not been moved into place yet
 //! ```
 //!
 //! # Invariants
-//! - An object is written and synced aside. One alone is renamed to its place; several are renamed to
-//!   `commit` together, as one directory, and that is when all of them are in.
-//! - Whoever has the lock sees no `commit`: it has been moved to its places first, by whoever found it.
-//! - What lies aside and is not locked belongs to nobody, and is swept away.
-//! - All that was acknowledged survives a power cut: files are synced before they are renamed, and the
-//!   directory is synced after.
+//! - Objects are written and synced under `aside`. A single object is then renamed into place. Several objects are
+//!   committed atomically by renaming their directory to `commit`.
+//! - A lock holder never sees `commit`: the process that finds it first moves its objects into place.
+//! - An unlocked directory under `aside` is abandoned, and gets removed.
+//! - Acknowledged writes survive a power cut: files are synced before the rename, and the directory after it.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -31,41 +30,40 @@ use crate::persistence::record::Record;
 const LOCK: &str = "lock";
 const ASIDE: &str = "aside";
 const COMMIT: &str = "commit";
-/// More files than these are synced all at once, with whatever else the file system has to write.
+/// Above this number of files, sync the whole file system once instead of each file.
 const SYNCED_ONE_BY_ONE: usize = 16;
 
-/// A directory of objects, which need not be there yet.
+/// A directory of objects, which may not exist yet.
 #[derive(Debug, Clone)]
 pub(super) struct Dir {
     pub(super) path: PathBuf,
 }
 
-/// The right to read what is in a directory, or to change it, until it is dropped. A blocked process that
-/// has it makes the others wait.
+/// A read or write lock on a directory, held until dropped. A stalled process that holds it blocks the others.
 #[derive(Debug)]
 pub(super) struct Locked<'a> {
     dir: &'a Dir,
     _lock: File,
 }
 
-/// Objects that lie aside, synced. Dropping it throws them away.
+/// Objects that are staged and synced. Dropping this deletes them.
 #[derive(Debug)]
 pub(super) struct Staged {
     path: PathBuf,
-    /// The only object, if there is no other.
+    /// The object's id, if there is exactly one object.
     only: Option<Id>,
     _lock: File,
 }
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // Gone already if they are in; else what stays behind is swept away later.
+        // Already gone if committed. If removal fails, a later sweep cleans up.
         let _left = fs::remove_dir_all(&self.path);
     }
 }
 
 impl Dir {
-    /// The right to read; none if there is no such directory, and so nothing in it.
+    /// Takes the read lock. Returns `None` if the directory does not exist.
     pub(super) fn read(&self) -> Result<Option<Locked<'_>>, Error> {
         if !self.path.try_exists().map_err(|e| failed("look for", &self.path, e))? {
             return Ok(None);
@@ -74,13 +72,12 @@ impl Dir {
         if !self.has_commit()? {
             return Ok(Some(locked));
         }
-        // Whoever began it is gone. A lock that is turned into a stronger one may be lost in between,
-        // so it is taken anew.
+        // The process that began this commit has died. Upgrading a lock is not atomic, so release it and lock again.
         drop(locked);
         self.write().map(Some)
     }
 
-    /// The right to change; makes the directory if need be.
+    /// Takes the write lock, creating the directory if needed.
     pub(super) fn write(&self) -> Result<Locked<'_>, Error> {
         make_dirs(&self.path)?;
         let locked = self.lock(FlockOperation::LockExclusive)?;
@@ -90,7 +87,7 @@ impl Dir {
         Ok(locked)
     }
 
-    /// Writes objects aside, and syncs them. Takes no lock.
+    /// Stages objects and syncs them. Takes no lock.
     pub(super) fn stage(&self, records: &[(Id, Record)]) -> Result<Staged, Error> {
         let aside = self.path.join(ASIDE);
         make_dirs(&aside)?;
@@ -142,7 +139,7 @@ impl Dir {
 }
 
 impl Locked<'_> {
-    /// An object; none if it is not there.
+    /// Reads an object, or returns `None` if it does not exist.
     pub(super) fn object(&self, id: Id) -> Result<Option<Record>, Error> {
         self.open(id, |file| {
             let head = format::read_head(file, id)?;
@@ -150,7 +147,7 @@ impl Locked<'_> {
         })
     }
 
-    /// What is known of an object without its body; none if it is not there.
+    /// Reads an object's head without its body, or returns `None` if it does not exist.
     pub(super) fn head(&self, id: Id) -> Result<Option<Head>, Error> {
         self.open(id, |file| format::read_head(file, id))
     }
@@ -174,12 +171,12 @@ impl Locked<'_> {
         }
     }
 
-    /// The ids of all objects, in order. What is not named like an object is passed over.
+    /// Returns the ids of all objects, in order. Skips files whose names are not ids.
     pub(super) fn ids(&self) -> Result<Vec<Id>, Error> {
         ids_in(&self.dir.path)
     }
 
-    /// Puts objects in their places: all of them, also if this process ends midway.
+    /// Moves staged objects into place, atomically even if this process dies midway.
     pub(super) fn commit(&self, staged: Staged) -> Result<(), Error> {
         let root = &self.dir.path;
         if let Some(id) = staged.only {
@@ -190,12 +187,12 @@ impl Locked<'_> {
         }
         let commit = root.join(COMMIT);
         fs::rename(&staged.path, &commit).map_err(|e| failed("write", &commit, e))?;
-        // From here on they are in.
+        // This is the commit point.
         self.sync()?;
         self.settle()
     }
 
-    /// Removes an object; says whether there was one.
+    /// Removes an object, and returns whether it existed.
     pub(super) fn remove(&self, id: Id) -> Result<bool, Error> {
         let path = self.dir.path.join(id.to_string());
         match fs::remove_file(&path) {
@@ -205,7 +202,7 @@ impl Locked<'_> {
         self.sync().map(|()| true)
     }
 
-    /// Throws away what lies aside and belongs to nobody. What cannot be removed is left to the next one.
+    /// Deletes abandoned staging directories. Any that cannot be deleted are left for the next sweep.
     pub(super) fn sweep(&self) -> Result<(), Error> {
         let aside = self.dir.path.join(ASIDE);
         let entries = match fs::read_dir(&aside) {
@@ -222,17 +219,17 @@ impl Locked<'_> {
         Ok(())
     }
 
-    /// Replaces a small file of the directory's own, and syncs it.
+    /// Replaces a small metadata file, and syncs it.
     pub(super) fn replace_file(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         let path = self.dir.path.join(name);
-        // The lock is ours, so that nobody else writes there.
+        // The lock is held, so no other process writes this file.
         let aside = self.dir.path.join(format!("{name}.new"));
         let written = write_file(&aside, &[bytes], true).and_then(|()| fs::rename(&aside, &path));
         written.map_err(|e| failed("write", &path, e))?;
         self.sync()
     }
 
-    /// A small file of the directory's own; none if it is not there.
+    /// Reads a small metadata file, or returns `None` if it does not exist.
     pub(super) fn file(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         let path = self.dir.path.join(name);
         match fs::read(&path) {
@@ -242,12 +239,12 @@ impl Locked<'_> {
         }
     }
 
-    /// Where a file of the directory's own is, for messages.
+    /// The path of a metadata file, for messages.
     pub(super) fn path_of(&self, name: &str) -> PathBuf {
         self.dir.path.join(name)
     }
 
-    /// Moves what is in to its places.
+    /// Moves committed objects into place.
     fn settle(&self) -> Result<(), Error> {
         let root = &self.dir.path;
         let commit = root.join(COMMIT);
@@ -265,13 +262,13 @@ impl Locked<'_> {
     }
 }
 
-/// Makes a directory of a random name and locks it.
+/// Creates a directory with a random name and locks it.
 fn reserve(aside: &Path) -> Result<(PathBuf, File), Error> {
     loop {
         let path = aside.join(format!("{:016x}", rand::random::<u64>()));
         let io = |e| failed("make", &path, e);
         fs::create_dir(&path).map_err(io)?;
-        // Whoever sweeps may have been faster, before we had the lock.
+        // A sweep may have removed the directory before it was locked.
         let dir = match File::open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             opened => opened.map_err(io)?,
@@ -297,7 +294,7 @@ fn ids_in(path: &Path) -> Result<Vec<Id>, Error> {
     Ok(ids)
 }
 
-/// Makes a directory, and those above it that are missing, so that they survive a power cut.
+/// Creates a directory and any missing parents, so that they survive a power cut.
 fn make_dirs(path: &Path) -> Result<(), Error> {
     let missing: Vec<&Path> =
         path.ancestors().take_while(|dir| *dir != Path::new("") && !dir.exists()).collect();
@@ -325,8 +322,8 @@ fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Syncs all files of a directory. On Linux one call for the whole file system is much cheaper than one for
-/// each of thousands of files, and since Linux 5.8 it reports what could not be written (`syncfs(2)`).
+/// Syncs all files in a directory. On Linux, one `syncfs(2)` for the whole file system is much cheaper than syncing
+/// thousands of files. Since Linux 5.8 it also reports write errors.
 fn sync_all_of(path: &Path) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::syncfs(File::open(path)?)?);
@@ -340,7 +337,7 @@ pub(super) fn failed(act: &'static str, path: &Path, source: io::Error) -> Error
 
 #[cfg(test)]
 mod tests {
-    //! Saves that ended midway, at each of their steps.
+    //! Tests of saves that are interrupted at each step.
 
     use std::collections::BTreeMap;
 
@@ -387,7 +384,7 @@ mod tests {
             let new = found.iter().filter(|found| *found == body).count();
             assert_eq!(new, usize::try_from(count)?, "{found:?}");
         }
-        // Ended before they were in.
+        // Interrupted before the commit.
         let staged = dir.stage(&records("lost", 3))?;
         std::mem::forget(staged);
         assert!(!bodies(&dir)?.contains(&"lost".to_owned()));
@@ -409,7 +406,7 @@ mod tests {
                 let name = id(nth).to_string();
                 fs::rename(commit.join(&name), dir.path.join(&name))?;
             }
-            // Its process ends here.
+            // The saving process dies here.
             assert_eq!(bodies(&dir)?, [body.as_str(); 3]);
             assert!(!commit.exists());
         }

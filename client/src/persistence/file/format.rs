@@ -1,4 +1,4 @@
-//! The bytes of a file that holds an object.
+//! The format of an object file.
 //!
 //! ```text
 //! 0   8  magic "hfobject"
@@ -7,13 +7,13 @@
 //! 16  8  the object's id
 //! 24  8  length of the body
 //! 32  4  CRC-32 of the body
-//! 36  4  CRC-32 of all before this and of the head
+//! 36  4  CRC-32 of the preceding bytes and the head
 //! 40     head: class, number of metadata entries, then name and value of each;
-//!        a text is its length (4) and its bytes
+//!        each string is its length (4) followed by its bytes
 //!        body
 //! ```
 //!
-//! All numbers are big-endian. A head can be read and checked without its body, for listings.
+//! All numbers are big-endian. Listings can read and check a head without its body.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -23,12 +23,12 @@ use crate::persistence::record::{BODY_BYTES_MAX, Record};
 
 const MAGIC: &[u8; 8] = b"hfobject";
 const VERSION: u32 = 1;
-/// Bytes in front of the head.
+/// Number of bytes before the head.
 const FRAME: usize = 40;
-/// Longest head, in bytes: a class, and 64 metadata entries of 8 KiB in all, with their lengths.
+/// Maximum head size in bytes: a class and 64 metadata entries totalling 8 KiB, plus their lengths.
 const HEAD_BYTES_MAX: usize = 10 << 10;
 
-/// What is known of an object without its body.
+/// An object's metadata, without its body.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) class_name: String,
@@ -55,7 +55,7 @@ impl From<io::Error> for ReadError {
     }
 }
 
-/// All but the body of a file.
+/// Encodes everything in the file before the body.
 pub(super) fn encode_head(id: Id, record: &Record) -> Vec<u8> {
     let Record { class_name, metadata, body } = record;
     let mut head = Vec::new();
@@ -77,7 +77,7 @@ pub(super) fn encode_head(id: Id, record: &Record) -> Vec<u8> {
     frame
 }
 
-/// Reads all but the body of the file that holds this object.
+/// Reads an object's file up to the body.
 pub(super) fn read_head(file: &mut impl Read, id: Id) -> Result<Head, ReadError> {
     let mut frame = [0; FRAME];
     file.read_exact(&mut frame)?;
@@ -112,7 +112,7 @@ pub(super) fn read_head(file: &mut impl Read, id: Id) -> Result<Head, ReadError>
     Ok(Head { class_name, metadata, body_bytes, body_crc })
 }
 
-/// Reads the body, behind the head.
+/// Reads the body, which follows the head.
 pub(super) fn read_body(file: &mut impl Read, head: Head) -> Result<Record, ReadError> {
     let damaged = |reason: String| Err(ReadError::Damaged(reason));
     let Head { class_name, metadata, body_bytes, body_crc } = head;
@@ -121,7 +121,7 @@ pub(super) fn read_body(file: &mut impl Read, head: Head) -> Result<Record, Read
         return damaged(format!("its body is {body_bytes} bytes, which is above the limit"));
     }
     let mut body = Vec::with_capacity(bytes);
-    // One more, to see whether there is more.
+    // Read one extra byte to detect trailing data.
     file.take(body_bytes + 1).read_to_end(&mut body)?;
     if body.len() != bytes {
         let longer = if body.len() > bytes { "longer" } else { "shorter" };
@@ -175,7 +175,7 @@ fn narrow(size: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    //! What is written comes back, and no damage goes unnoticed.
+    //! Tests that objects round-trip and that all damage is detected.
 
     use super::*;
 

@@ -1,10 +1,9 @@
-//! The ids that a directory gives out.
+//! Id allocation for an object directory.
 //!
-//! The file `next-id` holds the first id that was not given out; blocks of them are taken under the
-//! directory's lock, and the file is synced before any of a block is used. Where an older copy of the
-//! directory was restored, or the file was lost, the clock is the second line of defence: ids never begin
-//! below a line that rises with wall-clock time, much faster than they are given out, so that those which
-//! were given out since the copy was made lie below it.
+//! The file `next-id` holds the first id that has not been issued. Ids are taken in blocks under the directory's lock,
+//! and the file is synced before a block is used. The clock guards against a lost file or a restored older copy of the
+//! directory. Blocks never start below a floor that rises with wall-clock time, much faster than ids are issued. Ids
+//! issued since the copy was made are therefore below the floor.
 
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,11 +14,11 @@ use crate::persistence::id::Id;
 
 const FILE: &str = "next-id";
 const MAGIC: &str = "holdfast-ids 1";
-/// How fast the line rises under which no block begins: faster than a directory can give ids out, and slow
-/// enough that the ids last until the year 2112.
+/// How fast the floor rises. This is faster than a directory can issue ids, and slow enough for ids to last until the
+/// year 2112.
 const IDS_PER_SECOND: u64 = 2_000_000;
 
-/// Takes so many ids, never given out before and never again.
+/// Takes `count` ids that were never issued before and never will be again.
 pub(super) fn lease(dir: &Locked<'_>, count: u64) -> Result<Range<u64>, Error> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     lease_at(dir, count, now)
@@ -40,7 +39,7 @@ fn lease_at(dir: &Locked<'_>, count: u64, unix_seconds: u64) -> Result<Range<u64
     Ok(first..end)
 }
 
-/// The first id that was certainly not given out.
+/// The first id that has certainly not been issued.
 pub(super) fn next(dir: &Locked<'_>) -> Result<u64, Error> {
     match dir.file(FILE)? {
         Some(bytes) => parse(&bytes).ok_or_else(|| {
@@ -86,13 +85,13 @@ mod tests {
         assert_eq!(lease_at(&locked, 1, 0)?, lowest + 64..lowest + 65);
         let later = lowest + 10 * IDS_PER_SECOND;
         assert_eq!(lease_at(&locked, 5, 10)?, later..later + 5);
-        // A clock that is put back gives nothing out twice.
+        // Setting the clock back does not issue an id twice.
         assert_eq!(lease_at(&locked, 5, 3)?, later + 5..later + 10);
         assert_eq!(next(&locked)?, later + 10);
         Ok(())
     }
 
-    // P1: an older copy of the directory was put in its place.
+    // P1: the directory was restored from an older copy.
     #[test]
     fn restored_directory_gives_no_id_out_again() -> TestResult {
         let temp = tempfile::tempdir()?;

@@ -1,8 +1,7 @@
-//! Objects as files of a directory, without a server.
+//! An object store in a directory, without a server.
 //!
-//! `format` the bytes of a file · `dir` what is in the directory, and how it changes · `ids` what it gives
-//! out. Many processes may use one directory, on one machine or over a file system that has locks (NFS from
-//! version 4 on).
+//! `format` defines the file format, `dir` the directory layout and its updates, and `ids` the allocation of ids. Many
+//! processes may share a directory, on one machine or over a file system with locks (NFS version 4 or later).
 
 mod dir;
 mod format;
@@ -29,17 +28,17 @@ use super::tree::{Growing, Stored, Tree};
 use super::uri::Uri;
 use crate::ground::locked;
 
-/// How many ids are taken from the directory at a time, which costs two syncs.
+/// Number of ids taken from the directory at a time. Each block costs two syncs.
 const BLOCK: u64 = 64;
 
 /// A store of objects in a directory, which is created by the first save.
 ///
-/// Each object is one file, named by its id, which is written aside, synced and renamed. A save is atomic,
-/// however many objects it writes, and durable once it has returned; no reader sees a part of it. Loads and
+/// Each object is one file, named by its id. It is written to a temporary location, synced and renamed. A save is
+/// atomic, however many objects it writes, and is durable once it returns. No reader sees a partial save. Loads and
 /// lists show the store at one moment. Saves wait while a load or a list is running, and vice versa.
 ///
-/// If an older copy of the directory is restored, ids are still not issued twice, unless the wall clock was
-/// set back in the meantime.
+/// If an older copy of the directory is restored, ids are still not issued twice, unless the wall clock was set back in
+/// the meantime.
 #[derive(Debug, Clone)]
 pub struct FilesystemStore {
     inner: Arc<Inner>,
@@ -87,7 +86,7 @@ impl FilesystemStore {
         &self.inner.dir.path
     }
 
-    /// Does something that blocks on the file system.
+    /// Runs a blocking file system operation.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Inner) -> Result<T, Error> + Send + 'static,
@@ -95,7 +94,7 @@ impl FilesystemStore {
         let inner = self.inner.clone();
         let done = tokio::task::spawn_blocking(move || work(&inner)).await;
         done.unwrap_or_else(|stopped| {
-            // Only with its runtime, whose end nobody outlives.
+            // The task is cancelled only when its runtime shuts down, which also ends the caller.
             let source = std::io::Error::other(stopped.to_string());
             Err(Error::Io { act: "work on", path: self.path().to_owned(), source })
         })
@@ -142,7 +141,7 @@ impl Store for FilesystemStore {
 
     fn remove(&self, id: Id) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.blocking(move |inner| {
-            // A directory that is not there is not made for this.
+            // Do not create a missing directory just for this.
             let is_there = inner.dir.read()?.is_some();
             if is_there { inner.dir.write()?.remove(id).map(drop) } else { Ok(()) }
         }))
@@ -165,10 +164,10 @@ impl Inner {
         format!("file://{}", self.dir.path.display())
     }
 
-    /// So many ids that nobody has had.
+    /// Returns `count` unused ids.
     fn fresh(&self, count: usize) -> Result<Vec<Id>, Error> {
         let blocks = self.ids.get(Mutex::default);
-        // A std lock: held to take what is there.
+        // A std lock, held only to take cached ids.
         let take = || locked(blocks).take(count);
         if let Some(ids) = take() {
             return Ok(ids);

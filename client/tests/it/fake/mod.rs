@@ -47,7 +47,7 @@ pub(crate) enum Action {
     Cut,
     /// Breaks the stream of its answer after this many parts.
     BreakAfter(usize),
-    /// Carries it out, and then does this instead of answering.
+    /// Executes the call, and then does this instead of answering.
     Applied(Box<Action>),
     /// Waits for the gate to open, and then does this.
     Wait(Gate, Box<Action>),
@@ -128,7 +128,7 @@ impl Node {
         self.shared.state()
     }
 
-    /// Puts a node of another cluster, which is empty, in this one's place.
+    /// Replaces this node with a node of another, empty cluster.
     pub(crate) fn replace(&self, cluster: &str) {
         self.state().replace(cluster);
     }
@@ -191,7 +191,7 @@ impl Shared {
         self.seen.send_modify(|all| all.push(seen.clone()));
     }
 
-    /// Does with one request what the script says.
+    /// Handles one request as the script says.
     async fn reply(&self, seen: &Seen) -> Result<Replies, Status> {
         let mut action = self.decide(seen);
         self.record(seen);
@@ -251,7 +251,7 @@ pub(crate) fn status(
     Status::with_error_details(code, format!("{reason} said node {}", header.node_id), details)
 }
 
-/// A client of these nodes that does not take a slow machine for a silent node.
+/// A client of these nodes that does not mistake a slow machine for an unresponsive node.
 pub(crate) fn client(nodes: &[&Node]) -> Client {
     client_of(nodes.iter().map(|node| node.address.clone()).collect())
 }
@@ -283,12 +283,12 @@ pub(crate) fn closed_address() -> String {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = socket.local_addr().unwrap().to_string();
-    // Bound as long as the test runs, so that nobody else can listen there.
+    // Keep the port bound for the whole test, so that no other process can listen on it.
     std::mem::forget(socket);
     address
 }
 
-/// What must come, within bounds.
+/// Awaits a future that must complete, with a timeout.
 pub(crate) async fn in_time<T>(wait: impl Future<Output = T>) -> T {
     tokio::time::timeout(HANG, wait).await.expect("it takes too long")
 }

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::{Seen, status};
 
 const FIRST_ID: u64 = 1_000_000_000_000_000;
-/// Records and bytes in one response of a listing or a load; small, so that there are many.
+/// Records or bytes per response of a listing or load. Small, so that there are many responses.
 const PART: usize = 1000;
 const PART_BYTES: usize = 256 << 10;
 

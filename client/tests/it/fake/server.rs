@@ -108,7 +108,7 @@ async fn reply(node: Arc<Shared>, seen: Seen) -> Replies {
     }
     node.record(&seen);
     let mut answers = Vec::new();
-    // The last one first: answers find their calls by number.
+    // Answer in reverse order, since answers are matched to calls by number.
     for call in seen.request::<v1::ExchangeRequest>().calls.into_iter().rev() {
         let piped = Seen::new(&call.method, &MetadataMap::new(), 0, call.message.into());
         let message = node.reply(&piped).await.unwrap().remove(0).unwrap();
@@ -131,7 +131,7 @@ fn identify(path: &str, message: &[u8]) -> (&'static str, Option<v1::WriteContex
     panic!("the API has no call {path}")
 }
 
-/// tonic writes time-outs in the largest number that has eight digits.
+/// tonic encodes a time-out in the finest unit that fits into eight digits.
 fn parse_timeout(text: &str) -> Duration {
     let (digits, unit) = text.split_at(text.len() - 1);
     let value: u64 = digits.parse().unwrap();

@@ -1,12 +1,12 @@
-//! The search against one that tries everything, on small histories: those that a simulated key
-//! brings about, which must pass, and the same with one thing changed, on which both must agree.
+//! Compares the search with brute force on small histories. Histories from a simulated key must pass. After one random
+//! mutation, both methods must agree.
 
 use holdfast_history::{Answer, Call, Held, Key, Op, Outcome, STEPS_MAX, Value, check_key};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 const SEEDS: u64 = 20_000;
-/// Most calls of a history: so few that all their orders can be tried.
+/// Maximum calls per history, few enough to try all their orders.
 const CALLS_MAX: usize = 7;
 const CLIENTS: usize = 3;
 
@@ -33,7 +33,7 @@ fn search_agrees_with_trying_everything() {
         assert_eq!(result.is_ok(), is_good, "seed {seed}: {result:?}\n{calls:#?}");
         good += u64::from(is_good);
     }
-    // Neither answer is rare.
+    // Both valid and invalid histories must be common.
     assert!(good > SEEDS / 10 && good < SEEDS * 9 / 10, "{good} of {SEEDS} are good");
 }
 
@@ -42,7 +42,7 @@ fn check(calls: &[Call]) -> Result<u64, holdfast_history::Error> {
     check_key(&calls, STEPS_MAX)
 }
 
-/// Whether any order of the calls, with any of those without an answer, fits.
+/// Whether any order of the calls is valid, with any subset of the unanswered ones.
 fn try_everything(calls: &[Call]) -> bool {
     fn go(calls: &[Call], is_taken: &mut Vec<bool>, key: &Key) -> bool {
         let left = || calls.iter().zip(is_taken.iter()).filter(|(_, taken)| !**taken);
@@ -82,12 +82,12 @@ fn raced(calls: &[Call], call: &Call) -> bool {
     })
 }
 
-/// A key as the cluster keeps it, written down once more: who wrote, and when another session did.
+/// An independent model of a key in the cluster. It tracks the last writer, and when another session wrote.
 #[derive(Clone, Default)]
 struct Simulated {
     revision: u64,
     item: Option<Item>,
-    /// When each revision came.
+    /// The time of each revision.
     times: Vec<(u64, u64)>,
 }
 
@@ -144,7 +144,7 @@ fn random_op(random: &mut SmallRng, key: &Simulated) -> Op {
     }
 }
 
-/// Few values, so that the same comes again.
+/// Uses few values, so that they repeat.
 fn random_value(random: &mut SmallRng) -> Value {
     Value::from([b'a' + random.random_range(0..4)])
 }
@@ -208,7 +208,7 @@ impl Simulated {
     }
 }
 
-/// One lie.
+/// Applies one random mutation.
 fn change_something(random: &mut SmallRng, calls: &mut Vec<Call>) {
     let index = random.random_range(0..calls.len());
     let value = random_value(random);
@@ -219,7 +219,7 @@ fn change_something(random: &mut SmallRng, calls: &mut Vec<Call>) {
             calls.remove(index);
         }
         (1, Outcome::Returned { at_us, .. }) => {
-            // Elsewhere in time.
+            // Shift the call in time.
             let takes = *at_us - call.invoked_us;
             call.invoked_us = random.random_range(900..1800);
             *at_us = call.invoked_us + takes;

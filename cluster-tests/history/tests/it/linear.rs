@@ -1,4 +1,4 @@
-//! Histories made by hand, good and bad: each bad one is a lie that the search must not believe.
+//! Handwritten histories: valid ones that the search must accept, and invalid ones that it must reject.
 
 use holdfast_history::{Answer, Call, Error, Op, Outcome, Rule, STEPS_MAX, check_key, check_keys};
 
@@ -26,10 +26,10 @@ fn read_sees_what_was_acknowledged_before_it() {
     let set = set("a", (0, 10), written(5));
     good(&[set.clone(), get((11, 20), found("a", 5, 5))]);
     bad(&[set.clone(), get((11, 20), Answer::Absent)]);
-    // They overlap: either way.
+    // The calls overlap, so either order is valid.
     good(&[set.clone(), get((10, 20), Answer::Absent)]);
     good(&[set.clone(), get((5, 7), found("a", 5, 5))]);
-    // Nobody wrote that.
+    // No call wrote that value.
     bad(&[set, get((11, 20), found("b", 5, 5))]);
 }
 
@@ -40,7 +40,7 @@ fn stale_read_is_caught() {
     let read = |times, answer| [writes.to_vec(), vec![get(times, answer)]].concat();
     good(&read((25, 40), found("a", 5, 5)));
     bad(&read((31, 40), found("a", 5, 5)));
-    // One that saw the new value, then one that did not.
+    // One read sees the new value, and a later read does not.
     let mut both = read((21, 22), found("b", 6, 6));
     both.push(get((23, 24), found("a", 5, 5)));
     bad(&both);
@@ -67,12 +67,12 @@ fn call_without_an_answer_takes_effect_once_at_any_later_moment_or_never() {
     good(&then(&[sees_a(30), sees_a(1000)]));
     good(&then(&[sees_a(30), sees_b(1000)]));
     bad(&then(&[sees_b(1000), sees_a(2000)]));
-    // Not before it began.
+    // It cannot take effect before it began.
     bad(&[vec![sees_b(12)], begin.to_vec()].concat());
-    // Not twice.
+    // It cannot take effect twice.
     let again = [sees_b(30), set("c", (40, 50), written(12)), get((60, 70), found("b", 13, 13))];
     bad(&then(&again));
-    // A second one like it can.
+    // But a second identical call can explain the second effect.
     let second = unknown(by(3, set("b", (20, 0), written(0))));
     good(&[then(&again), vec![second]].concat());
 }
@@ -110,12 +110,12 @@ fn set_loses_to_a_racing_write_of_another_session_only() {
     good(&[first.clone(), by(2, set("b", (10, 30), lost("a", 5, 5)))]);
     // The winner was acknowledged before the loser began.
     bad(&[first.clone(), by(2, set("b", (21, 30), lost("a", 5, 5)))]);
-    // Of the same session.
+    // The winner is from the same session.
     bad(&[first.clone(), set("b", (10, 30), lost("a", 5, 5))]);
-    // To a value of its own, with another session's write in between.
+    // It may lose to its own session's value if another session wrote in between.
     let other = by(2, set("b", (5, 15), written(4)));
     good(&[other, first.clone(), set("c", (6, 30), lost("a", 5, 5))]);
-    // To one that nobody answered.
+    // It may lose to an unanswered write.
     let open = unknown(by(3, set("z", (1, 0), written(0))));
     good(&[first, open, by(2, set("b", (21, 30), lost("z", 6, 6)))]);
 }
@@ -144,7 +144,7 @@ fn comparison_is_with_the_revision_that_stands() {
     let absent = Answer::Lost { held: None, revision: 7 };
     good(&[first.clone(), delete((20, 30), true), set_if("b", 5, (40, 50), absent.clone())]);
     bad(&[first.clone(), set_if("b", 4, (40, 50), absent)]);
-    // Two with one comparison: one of them wins.
+    // Of two writes with the same comparison, only one wins.
     let two = [set_if("b", 5, (20, 30), written(6)), by(2, set_if("c", 5, (20, 30), written(7)))];
     bad(&[vec![first], two.to_vec()].concat());
 }
@@ -159,7 +159,7 @@ fn delete_says_whether_there_was_a_value() {
     let open = unknown(delete((20, 0), true));
     good(&[first.clone(), open.clone(), get((40, 50), Answer::Absent)]);
     good(&[first.clone(), open.clone(), delete((40, 50), false)]);
-    // An open delete, then an open create: both are needed.
+    // An unanswered delete, then an unanswered create: both are needed.
     let created = unknown(by(2, create("b", (20, 0), written(0))));
     good(&[first, open, created, get((40, 50), found("b", 9, 9))]);
 }
@@ -173,7 +173,7 @@ fn revisions_do_not_fall_along_the_order() {
     bad(&[first, get((11, 20), found("a", 5, 4))]);
 }
 
-/// Each read needs one of the calls without an answer, and the right one.
+/// Builds a history in which each read needs one specific unanswered call.
 fn many_unanswered(count: u64, read: impl Fn(u64) -> u64) -> Vec<Call> {
     let client = |nth: u64| usize::try_from(nth).expect("they are few");
     let mut calls: Vec<Call> = (0..count)

@@ -1,4 +1,4 @@
-//! The checker against made-up histories.
+//! Tests of the checker with synthetic histories.
 
 mod brute_force;
 mod linear;

@@ -1,8 +1,8 @@
-//! Calls, tersely.
+//! Shorthand constructors for calls.
 
 use holdfast_history::{Answer, Call, Held, Op, Outcome, Value};
 
-/// When a call began, and when its answer was there.
+/// When a call began, and when its answer arrived.
 pub(crate) type Times = (u64, u64);
 
 pub(crate) fn value(text: &str) -> Value {

@@ -1,4 +1,4 @@
-//! Delays in a quiet cluster: to a watcher, to the next holder of a lock, and after the leader has frozen.
+//! Latencies in a quiet cluster: watch delivery, lock hand-over, and recovery from a frozen leader.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,10 @@ const KEY: &str = "key";
 const LOCK: &str = "lock";
 /// How often the other nodes are asked whether they have replaced a frozen leader.
 const ASK_EVERY: Duration = Duration::from_millis(5);
-/// Time between a freeze and the next one, in addition to the recovery.
+/// Pause between freezes, in addition to the recovery time.
 const REST: Duration = Duration::from_secs(2);
 
-/// From the start of the last of so many consecutive writes at the leader to its event at a follower.
+/// Measures the time from the start of the last of several consecutive writes at the leader to its event at a follower.
 pub(crate) async fn watch(
     system: &System,
     writes: u64,
@@ -50,7 +50,8 @@ pub(crate) async fn watch(
     Ok(vec![Unit::Millis.figure("delay", median(delays))])
 }
 
-/// From the start of a release to the return of the waiting call. The waiters start at each node in turn.
+/// Measures the time from the start of a release until the waiting call returns. The waiters start at each node in
+/// turn.
 pub(crate) async fn hand_over(system: &System, duration: Duration) -> anyhow::Result<Vec<Figure>> {
     let mut holder = system.caller(system.leader().await?);
     let mut waiters: Vec<_> = (0..NODES).map(|node| system.caller(node)).collect();
@@ -74,8 +75,8 @@ pub(crate) async fn hand_over(system: &System, duration: Duration) -> anyhow::Re
     Ok(vec![Unit::Millis.figure("delay", median(delays))])
 }
 
-/// Stops the leader with SIGSTOP. At that moment two clients start a write: one that is connected to the
-/// leader, and a new one with the leader first in its list.
+/// Stops the leader with SIGSTOP, and starts a write from two clients at that moment. One is already connected to the
+/// leader, and the other is new and lists the leader first.
 pub(crate) async fn freeze(system: &System) -> anyhow::Result<Vec<Figure>> {
     sleep(REST).await;
     let leader = system.leader().await?;

@@ -1,4 +1,4 @@
-//! Three etcd processes on this machine, and as much of a client as is measured.
+//! Three local etcd processes, and a minimal client for the benchmarks.
 
 mod messages;
 
@@ -23,8 +23,8 @@ use messages::{
 };
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How long a put waits for one node before it tries the next. etcd's own client never sends a write again,
-/// so the program has to; this is the default `attempt_timeout` of Holdfast's client.
+/// How long a put waits for one node before it tries the next. etcd's own client never resends a write, so the program
+/// has to. The value is the default `attempt_timeout` of Holdfast's client.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// Pause after a refused attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -43,7 +43,7 @@ pub(crate) fn version() -> anyhow::Result<String> {
     Ok(format!("etcd {}", version.context("etcd does not say its version")?))
 }
 
-/// A cluster; it ends with this.
+/// An etcd cluster. Dropping it stops the nodes.
 pub(crate) struct Etcd {
     nodes: Vec<(Child, Port)>,
     endpoints: Vec<Endpoint>,
@@ -56,7 +56,7 @@ pub(crate) struct Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         for (node, _) in &mut self.nodes {
-            // It may have ended by itself.
+            // It may already have exited.
             let _ = node.kill();
             let _ = node.wait();
         }
@@ -139,7 +139,7 @@ pub(crate) struct Client {
     node: usize,
 }
 
-/// A watch on a stream of its own.
+/// A watch on its own stream.
 pub(crate) struct Watch {
     responses: Streaming<WatchResponse>,
     received: VecDeque<Event>,
@@ -189,7 +189,7 @@ impl Client {
 
     /// Watches the keys with this prefix from now on.
     pub(crate) async fn watch(&mut self, prefix: &str) -> anyhow::Result<Watch> {
-        // No text contains this byte.
+        // This byte never occurs in UTF-8.
         let range_end = [prefix.as_bytes(), &[0xff]].concat();
         let create = Some(WatchCreateRequest { key: prefix.into(), range_end });
         let requests = stream::iter([WatchRequest { create }]).chain(stream::pending());
@@ -217,7 +217,7 @@ impl Client {
         Ok(Held { client: self.clone(), key })
     }
 
-    /// Writes a value unless there is one, and reads that.
+    /// Writes a value if the key has none, and otherwise reads the existing one.
     pub(crate) async fn create(&mut self, key: Vec<u8>, value: Vec<u8>) -> anyhow::Result<()> {
         let is_absent = Compare {
             target: CREATE_REVISION,
@@ -231,7 +231,7 @@ impl Client {
         Ok(())
     }
 
-    /// Replaces a value by what `change` makes of it, and tries again if another write came in between.
+    /// Replaces a value with the result of `change`, retrying after a concurrent write.
     pub(crate) async fn update(
         &mut self,
         key: Vec<u8>,
@@ -258,7 +258,7 @@ impl Client {
         }
     }
 
-    /// What `otherwise` has read, if the condition does not hold.
+    /// Makes a conditional write. If the condition fails, returns what `otherwise` read.
     async fn write_if(
         &mut self,
         condition: Compare,

@@ -8,9 +8,9 @@ use holdfast_cluster_tests::cpu_time;
 use crate::figure::{Figure, Unit, millis};
 use crate::system::System;
 
-/// Time for the nodes to finish their start.
+/// Time for the nodes to finish starting.
 const SETTLE: Duration = Duration::from_secs(2);
-/// Processor time is counted in steps of 10 ms, so this row is measured so many times longer.
+/// CPU time has a resolution of 10 ms, so this row is measured this many times longer.
 const LONGER: u32 = 3;
 
 /// Memory and processor time of all nodes together.

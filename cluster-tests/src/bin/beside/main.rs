@@ -1,9 +1,9 @@
-//! Measures three Holdfast nodes beside three nodes of etcd, of another release or with TLS, and prints a table
-//! in Markdown. `scripts/bench --help` has the usage, and docs/benchmarks.md the method.
+//! Benchmarks three Holdfast nodes against three nodes of etcd, of another release, or with TLS, and prints a Markdown
+//! table. `scripts/bench --help` has the usage, and docs/benchmarks.md the method.
 //!
-//! Each row gets two new clusters with default settings. They take turns in every round, and the same code
-//! measures both (`system`). The table has the median of each figure, and the median of the ratios within a
-//! round, because other work on the machine slows both.
+//! Each row gets two new clusters with default settings. They alternate in every round, and the same code measures both
+//! (`system`). The table shows the median of each figure. It also shows the median of the per-round ratios, because
+//! other load on the machine slows both systems.
 
 mod delays;
 mod etcd;
@@ -24,14 +24,14 @@ use system::System;
 /// What a row measures.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
-    /// The delay of the last of so many writes at a watcher.
+    /// The delay until a watcher sees the last of this many writes.
     Watch(u64),
     Lock,
     Idle,
     Frozen,
-    /// The put rate of so many clients with watches on other keys.
+    /// The put rate of this many clients, with watches on other keys.
     Watches(u64),
-    /// The rate of so many clients.
+    /// The rate of a workload with this many clients.
     Rate(Workload, u64),
 }
 
@@ -59,7 +59,7 @@ const ROWS: [Row; 19] = [
     ("create", "create once", Kind::Rate(Workload::CreateOnce, 64)),
     ("add", "add to one number", Kind::Rate(Workload::Add, 64)),
 ];
-/// The default beside another Holdfast cluster: every release has these operations.
+/// The default rows when comparing with another Holdfast cluster. Every release supports these operations.
 const ROWS_OF_RELEASES: &str = "put,put-new,get";
 
 /// The command line.

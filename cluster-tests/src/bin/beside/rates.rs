@@ -25,7 +25,7 @@ pub(crate) enum Workload {
     PutNew,
     /// Each client reads its own key, linearizably.
     Get,
-    /// All clients ask for the creation of the same keys, one after the other.
+    /// All clients try to create the same keys, in the same order.
     CreateOnce,
     /// All clients add to one number.
     Add,
@@ -76,7 +76,7 @@ pub(crate) async fn with_watches(
     ])
 }
 
-/// Watches that are spread over the nodes. Each task waits for a change that never comes.
+/// Opens watches spread over the nodes. Each waits for a change that never comes.
 async fn open_watches(
     system: &System,
     count: usize,
@@ -90,7 +90,7 @@ async fn open_watches(
     Ok(watching)
 }
 
-/// Has so many clients call one after the other, and counts the answers in that time.
+/// Runs the clients in a closed loop, and counts the answers within the duration.
 async fn measure(
     system: &System,
     workload: Workload,
@@ -111,7 +111,7 @@ async fn measure(
     for (client, mut caller) in (0..).zip(callers) {
         let (answered, is_over) = (Arc::clone(&answered), Arc::clone(&is_over));
         calling.spawn(async move {
-            // Keys of one round are new to the next.
+            // Each round uses new keys.
             for number in (round << 32).. {
                 if is_over.load(Ordering::Relaxed) {
                     break;

@@ -139,7 +139,7 @@ impl Caller {
         }
     }
 
-    /// A put that moves on from a silent node. Every put of Holdfast's client does that.
+    /// A put that tries another node if one does not answer. Holdfast's client does that for every put.
     pub(crate) async fn put_at_any_node(
         &mut self,
         key: &str,

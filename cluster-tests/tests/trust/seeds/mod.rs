@@ -1,4 +1,4 @@
-//! Nodes with a seed form one cluster by one init, and the seed admits only the stored names. // A4 A6
+//! Nodes with a seed form one cluster through one init, and the seed admits only the stored names. // A4 A6
 
 mod site;
 
@@ -57,7 +57,7 @@ async fn init_needs_all_nodes_with_one_seed_and_one_list() -> anyhow::Result<()>
     Site::new(3)?.run(test).await
 }
 
-/// All nodes are killed after so many of the four steps that write.
+/// All nodes are killed after a given number of the four steps that write.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_init_is_finished_by_the_next_one() -> anyhow::Result<()> {
     let steps = [(1, Accept), (0, Accept), (2, Accept), (0, Found)];
@@ -142,7 +142,7 @@ async fn one_node_grows_and_is_wiped_removed_and_renewed() -> anyhow::Result<()>
         ensure!(admitted.lines().eq(&site.names), "{admitted}");
         let ids = site.voters(&[0, 1, 2]).await?;
 
-        // Its own list names only itself, but the others call it.
+        // Its own list names only itself, but the other nodes call it.
         site.succeed(&["members", "lead", &ids[1]])?;
         site.wipe(0)?;
         site.listed = 1;
@@ -176,7 +176,7 @@ async fn one_node_grows_and_is_wiped_removed_and_renewed() -> anyhow::Result<()>
         site.start(0)?;
         site.voters(&[0, 1, 2]).await?;
 
-        // Two of three are lost: no init, but a recovery, which the empty nodes then join.
+        // Two of three nodes are lost. That needs a recovery rather than an init, and the empty nodes then join.
         for index in [0, 2] {
             site.wipe(index)?;
             site.start(index)?;

@@ -103,7 +103,7 @@ impl Site {
         wait_for(&format!("the voters are {indexes:?}"), HANG, are_voters).await
     }
 
-    /// Makes one step of an init at a node, as the node that runs the init would.
+    /// Performs one step of an init on a node, as the node that runs the init would.
     pub(super) async fn step(
         &self,
         index: usize,
@@ -122,7 +122,7 @@ impl Site {
         Credential::read(self.trust.join("admin.credential")).context("read the credential")
     }
 
-    /// Runs a test, and adds the logs to its error. No node may have ended, or logged a secret of the seed.
+    /// Runs a test, and adds the logs to its error. Checks that no node has exited or logged a secret of the seed.
     pub(super) async fn run(
         mut self,
         test: impl AsyncFnOnce(&mut Site) -> anyhow::Result<()>,

@@ -1,5 +1,5 @@
-//! Orders to the network of a local cluster, and its answers: one line of JSON each, over a socket
-//! in the cluster's state directory, which only its owner can open.
+//! The control protocol of a local cluster's network. Each request and each answer is one line of JSON. They use a
+//! socket in the cluster's state directory, which only its owner can open.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,42 +18,42 @@ use tokio::net::UnixStream;
 use crate::cluster::local::Places;
 use crate::output::{Code, Failure, Outcome};
 
-/// How long an order may take; it takes about a millisecond.
+/// Timeout of a request, which normally takes about a millisecond.
 const OBEY_WITHIN: Duration = Duration::from_secs(2);
-/// Longest line; the routes of a hundred nodes are 10 KiB.
+/// Maximum line length. The routes of a hundred nodes take 10 KiB.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// The socket's name in its directory.
 const SOCKET: &str = "network.sock";
 
-/// What can be asked of the network.
+/// A request to the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Order {
-    /// Lead to these nodes and to no others.
+    /// Route to exactly these nodes.
     Routes(Vec<Route>),
     /// Cut the links between these groups in both directions.
     Partition(Vec<BTreeSet<u64>>),
     /// Cut the links from the first to the second.
     Cut(BTreeSet<u64>, BTreeSet<u64>),
-    /// Delay all that a node sends and is sent, in milliseconds; 0 ends that.
+    /// Delay everything that a node sends and receives, in milliseconds. 0 removes the delay.
     Slow(u64, u64),
-    /// Let everything pass at once.
+    /// Remove all cuts and delays.
     Heal,
-    /// Nothing but the answer.
+    /// Change nothing, and only return the rules.
     Show,
 }
 
-/// What comes back, once the order is carried out.
+/// The answer to a request, sent after it was executed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Answer {
     /// The rules in force now.
     rules: Rules,
-    /// Why the order was not carried out.
+    /// Why the request failed.
     error: Option<String>,
 }
 
-/// Gives an order, and returns the rules in force once it is carried out.
+/// Sends a request, and returns the rules in force afterwards.
 pub(crate) async fn ask(places: &Places, order: &Order) -> Outcome<Rules> {
     let asked = tokio::time::timeout(OBEY_WITHIN, exchange(places, order)).await;
     let silent = |cause: String| {
@@ -69,7 +69,7 @@ pub(crate) async fn ask(places: &Places, order: &Order) -> Outcome<Rules> {
     }
 }
 
-/// An order that was understood and could not be carried out, or was not understood.
+/// The error for a request that was invalid or could not be executed.
 fn refused(order: &Order, error: String) -> Failure {
     match order {
         Order::Routes(_) => {
@@ -95,7 +95,7 @@ async fn exchange(places: &Places, order: &Order) -> io::Result<Answer> {
     }
 }
 
-/// Serves one connection of somebody who gives orders, until it ends.
+/// Serves one control connection until it closes.
 pub(super) async fn serve(stream: UnixStream, network: &Network) -> io::Result<()> {
     let (reads, mut writes) = stream.into_split();
     let mut reads = BufReader::new(reads);
@@ -141,15 +141,15 @@ fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// The next line; none at the end, also in the middle of one.
+/// Reads the next line. Returns `None` at the end of the stream, even in the middle of a line.
 async fn read_line(from: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Option<String>> {
     let mut text = String::new();
     from.take(LINE_BYTES_MAX).read_line(&mut text).await?;
     Ok(text.ends_with('\n').then_some(text))
 }
 
-/// The path of the socket, and the directory that must stay open while it is used: a path to a
-/// socket has at most 107 bytes (unix(7)), so that it goes by way of the open directory.
+/// Returns the socket's path, and a directory that must stay open while the path is used. A socket path has at most 107
+/// bytes (unix(7)), so it goes through the directory's descriptor.
 pub(super) fn socket(places: &Places) -> io::Result<(PathBuf, File)> {
     let dir = File::open(&places.state_dir)?;
     Ok((format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()).into(), dir))
@@ -157,7 +157,7 @@ pub(super) fn socket(places: &Places) -> io::Result<(PathBuf, File)> {
 
 #[cfg(test)]
 mod tests {
-    //! Orders are carried out before they are answered.
+    //! Tests that requests take effect before they are answered.
 
     use holdfast_network::Flow;
     use tokio::net::UnixListener;

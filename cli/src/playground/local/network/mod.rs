@@ -1,14 +1,16 @@
-//! The network between the nodes of a local cluster: a process of its own that cuts and slows on
-//! command.
+//! The network between the nodes of a local cluster: a separate process that cuts and delays links on command.
 //!
-//! The model is [`holdfast_network`]'s: each node has an address of its own, on which it listens for
-//! its peers and from which it dials them; where it says that it listens, this process does.
-//! `control` orders and answers · `process` the process · `verbs` partition, heal and slow · `text`
-//! what is cut, in words. `up --direct` does without: the nodes then reach each other by themselves.
+//! It uses the model of [`holdfast_network`]. Each node has its own address, on which it listens for peers and from
+//! which it dials them. This process listens on the nodes' advertised addresses. With `up --direct` there is no such
+//! process, and the nodes connect directly.
 //!
-//! Invariants: the process starts before any node and ends after all of them; it keeps nothing, so
-//! that one that was killed is replaced by `up`, with everything healed; what is asked of it is in
-//! force when the answer comes.
+//! `control` has the control protocol, and `process` the process itself. `verbs` has the partition, heal and slow
+//! commands, and `text` describes the rules.
+//!
+//! Invariants:
+//! - The process starts before any node, and stops after all of them.
+//! - It stores no state. If it was killed, `up` replaces it, with everything healed.
+//! - A request is in force by the time it is answered.
 
 pub(crate) mod control;
 pub(crate) mod process;
@@ -31,11 +33,10 @@ use control::Order;
 const START_WITHIN: Duration = Duration::from_secs(5);
 /// How long it may take to end.
 const END_WITHIN: Duration = Duration::from_secs(2);
-/// How often a process that starts is asked.
+/// How often a starting process is polled.
 const ASK_EVERY: Duration = Duration::from_millis(5);
 
-/// Sees to it that the network runs and leads to every node of the cluster. Nothing to do if its
-/// nodes reach each other directly.
+/// Ensures that the network is running and routes to every node. Does nothing if the nodes connect directly.
 pub(crate) async fn ensure(
     places: &Places,
     cluster: &mut LocalCluster,
@@ -73,7 +74,7 @@ async fn until_it_answers(places: &Places, process: &ProcessId) -> Outcome<()> {
     }
 }
 
-/// The rules in force; none if the nodes reach each other directly, or the network does not answer.
+/// The current rules, or `None` if the nodes connect directly or the network does not answer.
 pub(crate) async fn rules(places: &Places, cluster: &LocalCluster) -> Option<Rules> {
     if cluster.links == Links::Direct || !cluster.network_runs() {
         return None;
@@ -84,8 +85,8 @@ pub(crate) async fn rules(places: &Places, cluster: &LocalCluster) -> Option<Rul
 /// Ends the network, once the nodes are down.
 pub(crate) async fn stop(cluster: &LocalCluster) {
     let Some(process) = &cluster.network else { return };
-    // One that cannot be signalled is gone, or not ours any more. A frozen one hears of it only when
-    // it goes on.
+    // A process that cannot be signalled has exited, or is no longer the network. A frozen one handles the signal only
+    // after it resumes.
     let _gone = process.signal(Signal::TERM);
     let _gone = process.signal(Signal::CONT);
     if !process.wait_gone(END_WITHIN).await {

@@ -1,4 +1,4 @@
-//! The process that is the network: started like a node, so that it outlives the command.
+//! The network process. It is started like a node, so that it outlives the command.
 
 use std::fs::{self, File};
 use std::io;
@@ -47,15 +47,15 @@ pub(super) fn spawn(places: &Places) -> Outcome<ProcessId> {
     })
 }
 
-/// `holdfast __network`: carries what nodes send each other, and obeys, until it is ended.
+/// `holdfast __network`: relays traffic between nodes and serves control requests, until terminated.
 pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
-    // Fails only if we lead a session already, which is what we want.
+    // Fails only if this process already leads a session, which is the goal.
     let _leads = rustix::process::setsid();
     let places = Places { state_dir: args.state_dir.clone(), ..Places::under(&args.state_dir) };
     let unable = |error: io::Error| Failure::file("listen in", &args.state_dir, &error);
     let network = Network::start().map_err(|e| Failure::bug(format!("cannot start: {e}")))?;
     let (path, _dir) = control::socket(&places).map_err(unable)?;
-    // One that is left of a process that was killed; whoever starts us holds the cluster's lock.
+    // Remove a socket left by a killed process. This is safe, because the parent holds the cluster's lock.
     match fs::remove_file(&path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -63,7 +63,7 @@ pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
     }
     let listener = UnixListener::bind(path).map_err(unable)?;
     loop {
-        // One command at a time: an order takes microseconds.
+        // Serve one connection at a time, since a request takes only microseconds.
         let served = match listener.accept().await {
             Ok((stream, _)) => control::serve(stream, &network).await,
             Err(error) => Err(error),

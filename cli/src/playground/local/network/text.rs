@@ -1,19 +1,19 @@
-//! What is cut and what is slow, in words and as JSON.
+//! Describes cuts and delays, as text and as JSON.
 
 use holdfast_network::{Flow, Rules};
 use serde_json::{Value, json};
 
 use crate::words::{millis, node_name};
 
-/// One line for all: `cut: n1 | n2, n1 -> n3 · slow: n2 50 ms`; none while everything passes at
-/// once. `n1 | n2` is cut in both directions; with `n1 -> n3` n3 does not hear n1.
+/// Summarises all rules in one line: `cut: n1 | n2, n1 -> n3 · slow: n2 50 ms`. Returns `None` if there are no rules.
+/// `n1 | n2` is cut in both directions, and `n1 -> n3` means that n3 does not hear n1.
 pub(crate) fn condition(rules: &Rules) -> Option<String> {
     let mut cuts = Vec::new();
     for (from, to) in rules.cuts() {
         let (one, other) = (node_name(*from), node_name(*to));
         match rules.cuts().contains(&(*to, *from)) {
             true if from < to => cuts.push(format!("{one} | {other}")),
-            // Told already, the other way round.
+            // Already listed for the reverse direction.
             true => {}
             false => cuts.push(format!("{one} -> {other}")),
         }
@@ -60,14 +60,14 @@ fn cut_off(rules: &Rules, node: u64, all: &[u64]) -> (Vec<String>, Vec<String>) 
     (to, from)
 }
 
-/// One node's view for scripts.
+/// One node's view as JSON.
 pub(crate) fn node_json(rules: &Rules, node: u64, all: &[u64]) -> Value {
     let (to, from) = cut_off(rules, node, all);
     let delay_ms = millis(rules.delay_of(node));
     json!({ "not_heard_by": to, "deaf_to": from, "delay_ms": delay_ms })
 }
 
-/// All of it for scripts.
+/// All rules as JSON.
 pub(crate) fn json(rules: &Rules) -> Value {
     json!({
         "schema": "holdfast.network/v1",
@@ -82,7 +82,7 @@ pub(crate) fn json(rules: &Rules) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! What people and scripts read of a broken network, to the letter.
+    //! Tests of the exact text and JSON for a broken network.
 
     use std::time::Duration;
 

@@ -40,13 +40,13 @@ pub(crate) async fn partition(
     give(places, &order, output).await
 }
 
-/// Lets everything pass at once again.
+/// Removes all cuts and delays.
 pub(crate) async fn heal(places: &Places, output: Output) -> Outcome<()> {
     with_network(places)?;
     give(places, &Order::Heal, output).await
 }
 
-/// Delays all that a node sends and is sent.
+/// Delays everything that a node sends and receives.
 pub(crate) async fn slow(
     places: &Places,
     node: NodeRef,
@@ -102,7 +102,7 @@ async fn resolve(cluster: &LocalCluster, node: NodeRef) -> Outcome<u64> {
     }
 }
 
-/// Groups as they are written: words, with commas within a group and slashes between groups.
+/// Parses groups of nodes, with commas within a group and slashes between groups.
 fn parse(words: &[String]) -> Outcome<Vec<Vec<NodeRef>>> {
     let text = words.join(" ");
     let group = |group: &str| -> Outcome<Vec<NodeRef>> {
@@ -139,7 +139,7 @@ fn wrong(what: String) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! How groups are written, and which make no sense.
+    //! Tests of valid and invalid group syntax.
     use super::*;
 
     fn parsed(line: &str) -> Outcome<Vec<Vec<NodeRef>>> {

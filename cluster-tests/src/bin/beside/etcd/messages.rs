@@ -66,7 +66,7 @@ pub(super) struct Compare {
     pub(super) mod_revision: Option<i64>,
 }
 
-/// One of the two.
+/// Exactly one of the two fields is set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Op {
     #[prost(message, optional, tag = "1")]
