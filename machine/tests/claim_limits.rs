@@ -1,6 +1,6 @@
-//! C6, C7, G9: at most so many wait for one change source, and one lease for at most so many; a master owns at
-//! most so many, with all members of their groups. What becomes free all at once is granted in bounded steps, and
-//! each of it to who waits.
+//! C6, C7, G9: tests the limits on waiters per change source, on change sources that one lease waits for, and on claims
+//! per master including whole groups. Change sources that are freed together are granted to their waiters in bounded
+//! steps.
 
 use holdfast_machine::changesources::{self, Reply as Claimed};
 use holdfast_machine::limits::{
@@ -36,7 +36,7 @@ impl Cluster {
         }
     }
 
-    /// A new group of as many change sources as there may be, the names of which begin at `nth`.
+    /// A new group of maximum size, whose change source names are numbered from `nth`.
     fn group(&mut self, nth: u64) -> Vec<i64> {
         let members: Vec<i64> = (nth..nth + GROUP_MEMBERS_MAX).map(|n| self.source(n)).collect();
         for changesource in &members {
@@ -112,7 +112,7 @@ fn one_lease_waits_for_at_most_4_096_and_gets_them_in_bounded_steps() {
     let full = Refusal::TooManyPlaces { lease: waiter, actual, allowed };
     assert_eq!(cluster.wait(one_more, waiter), Err(full));
 
-    // All of them become free in one step, and go to who waits, some with each entry.
+    // All are freed in one step, and each entry grants some of them to the waiters.
     cluster.close(owner);
     let mut entries = 1;
     while cluster.state.next_deadline_ms() == Some(0) {
@@ -164,7 +164,7 @@ fn groups_are_granted_whole_and_one_entry_grants_no_more_than_one_full_group() {
     for nth in 0..GROUPS {
         let members = cluster.group(nth * GROUP_MEMBERS_MAX);
         assert!(matches!(cluster.wait(members[1], owner), Ok(Claimed::Granted { .. })));
-        // Waiting for any member is waiting for all of them: one place.
+        // Waiting for any member means waiting for the whole group, with one place.
         for member in members {
             assert_eq!(cluster.wait(member, waiter), Ok(Claimed::Waiting { ahead: 0 }));
         }

@@ -1,5 +1,5 @@
-//! S5, G9: at most so many stand in line to create one value, and a value sends all of them away in one step.
-//! Places that are over all at once are cleared away in bounded steps; meanwhile they count for nothing.
+//! S5, G9: tests the limit on the queue to create one value, and that writing the value empties the queue in one step.
+//! Places that expire together are removed in bounded steps, and are ignored in the meantime.
 
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};
@@ -61,7 +61,7 @@ impl Cluster {
         self.run(Command::State(create))
     }
 
-    /// A creator, and those behind it; says their tokens.
+    /// Queues a creator and the waiters after it, and returns their tokens.
     fn line_up(&mut self, name: &str, callers: u64) -> Vec<u64> {
         let mut tokens = Vec::new();
         for nth in 0..callers {
@@ -96,7 +96,7 @@ fn at_most_1_000_stand_in_line_and_a_value_sends_all_away() {
     let created = cluster.create("key", tokens[0]);
     assert!(matches!(created, Ok(Reply::State(values::Reply::Created { created: true, .. }))));
     assert_eq!(cluster.line("key"), []);
-    // Two rows for each place and one for the creator have gone; the value has come.
+    // Two rows per place and one for the creator were removed, and the value was added.
     assert_eq!(cluster.state.len(), rows - 2 * 1000 - 1 + 1);
     assert!(matches!(cluster.ask("key"), Ok(Told::Exists { .. })));
     cluster.is_sound();
@@ -109,7 +109,7 @@ fn places_that_are_over_together_go_in_bounded_steps_and_count_for_nothing() {
     let mut cluster = Cluster::new();
     let lines = names.map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
-    // Two lines are all that one entry clears away.
+    // One entry removes only two queues.
     cluster.apply(vec![]);
     cluster.is_sound();
     assert_eq!(cluster.state.next_deadline_ms(), Some(TTL_MS), "there is more to clear away");
@@ -129,7 +129,7 @@ fn who_comes_upon_places_that_are_over_is_first() {
     let mut cluster = Cluster::new();
     let lines = ["a", "b", "c", "d", "e"].map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
-    // Each entry clears two lines away, and then comes upon one of which all rows are there.
+    // Each entry removes two queues, and its request then meets a queue that still has all its rows.
     let token = lines[2][0];
     assert_eq!(cluster.create("c", token), Err(Refusal::CreationLost { token }));
     assert!(matches!(cluster.ask("e"), Ok(Told::Creating { .. })));

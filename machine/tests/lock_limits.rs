@@ -1,4 +1,4 @@
-//! L1, L4, L5, G9: each limit of locks, at it and beyond it.
+//! L1, L4, L5, G9: tests each limit of locks, at the limit and beyond it.
 
 use holdfast_machine::limits::{GRANTS_PER_ENTRY_MAX, PAGE_MAX, WAITERS_PER_SOURCE_MAX};
 use holdfast_machine::locks::{
@@ -19,7 +19,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the lease got a slot; else it waits.
+    /// Returns true if the lease got a slot, and false if it waits.
     fn acquire(&mut self, lease: u64, name: &str, slots: Slots) -> Result<bool, Refusal> {
         let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
         let acquire =
@@ -28,7 +28,7 @@ impl Cluster {
         Ok(matches!(reply, Reply::Locks(locks::Reply::Granted { .. })))
     }
 
-    /// Asks for one unit of many, with the longest description. Returns how many are ahead; `None` for a grant.
+    /// Asks for one unit of many, with the longest description. Returns how many are ahead, or `None` for a grant.
     fn share(&mut self, lease: u64, name: &str) -> Result<Option<u64>, &'static str> {
         let text = |bytes| (0..bytes).map(|_| 'x').collect();
         let (host, label) = (text(HOST_BYTES_MAX), text(LABEL_BYTES_MAX));
@@ -95,7 +95,7 @@ fn a_shared_lock_has_at_most_so_many_holders_and_waiters_and_fills_a_page() {
     assert_eq!(cluster.state.audit(), Ok(Vec::new()));
 }
 
-/// One entry makes a limited number of grants; the next entries make the others, and nobody overtakes meanwhile.
+/// One entry makes a limited number of grants, and later entries make the rest. No request overtakes in the meantime.
 #[test]
 fn a_full_queue_of_shared_waiters_is_served_in_order() {
     let mut cluster = Cluster::new();
@@ -125,7 +125,7 @@ fn names_of_slots_have_a_size_and_an_order() {
     let mut cluster = Cluster::new();
     let lease = cluster.lock_lease();
     let mut ask = |names: &[String]| cluster.acquire(lease, "kit", Slots::Named(names.to_vec()));
-    // Each name counts with three more bytes.
+    // Each name counts for three extra bytes.
     let mut names: Vec<_> = (0..SLOTS_BYTES_MAX / 16).map(|nth| format!("{nth:013}")).collect();
     assert_eq!(ask(&names), Ok(true));
     names.reverse();
@@ -152,7 +152,8 @@ fn a_lease_holds_at_most_so_many_locks_and_all_are_listed() {
     assert_eq!(((first.len() + rest.len()) as u64, more), (LOCKS_PER_LEASE_MAX, false));
 }
 
-/// Waiters that lost their leases went to the end each time, and never reached the front of a long queue.
+/// Regression test: waiters that lost their leases moved to the back each time, and never reached the front of a long
+/// queue.
 #[test]
 fn a_waiter_keeps_its_turn_under_a_new_lease() {
     let mut cluster = Cluster::new();
@@ -178,7 +179,7 @@ fn a_waiter_keeps_its_turn_under_a_new_lease() {
     assert_eq!(cluster.state.audit(), Ok(Vec::new()));
 }
 
-/// A waiter that held too many locks when its turn came left the queue without a word, and waited without end.
+/// Regression test: a waiter that held too many locks when its turn came silently left the queue, and waited forever.
 #[test]
 fn places_count_as_locks_of_a_lease() {
     let mut cluster = Cluster::new();

@@ -1,16 +1,16 @@
-//! Golden scripts: each file under `tests/scripts` tells one story of the state machine, with the commands
-//! that make it, and the replies and changed rows that come of them.
+//! Golden scripts. Each file under `tests/scripts` is one scenario for the state machine, with its commands and the
+//! resulting replies and changed rows.
 //!
-//! A command's prefix names a client (`a: set 1 key value`); its writes go into the client's session under
-//! the next number, and say that all before it are answered. Every command is an entry of its own, unless
-//! it stands between `begin` and `commit`. `x.1025` stands for a text of so many letters.
-//! With `times=3` a command runs three times, `_n` standing for the number of the run. After each script
-//! the state must agree with itself, and be the same when it is read back from its rows.
+//! A command's prefix names a client (`a: set 1 key value`). Its writes get the next number in that client's session,
+//! and declare all earlier writes as answered. Every command is a separate entry, unless it is between `begin` and
+//! `commit`. `x.1025` stands for a string of that many letters. With `times=3` a command runs three times, and `_n`
+//! stands for the number of the run. After each script the state must be consistent, and identical when it is rebuilt
+//! from its rows.
 //!
-//! The tag `[admit]` shows what the leader would do with a write, `[bytes]` the bytes of an entry with it.
-//! Neither applies it.
+//! The tag `[admit]` shows what the leader would do with a write, and `[bytes]` shows the bytes of an entry with it.
+//! Neither applies the write.
 //!
-//! `UPDATE_GOLDENFILES=1` records the output anew; read the difference before you keep it.
+//! `UPDATE_GOLDENFILES=1` re-records the output. Read the diff before you keep it.
 
 #![expect(clippy::disallowed_methods, reason = "the scripts are files")]
 

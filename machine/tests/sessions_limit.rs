@@ -1,5 +1,5 @@
-//! G4, G9: there are at most 100,000 sessions; the next one can be opened once one is closed or has expired.
-//! That clearing expired ones away is bounded for each entry does not keep the cluster from getting there.
+//! G4, G9: there are at most 100,000 sessions, and another can be opened once one is closed or has expired. This works
+//! even though each entry removes only a limited number of expired sessions.
 
 use holdfast_machine::{
     Command, Entry, LogPosition, Payload, Refusal, Reply, Request, Response, State, limits,

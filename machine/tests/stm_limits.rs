@@ -1,4 +1,4 @@
-//! Transactions as large as they may be, and one key or byte beyond. // G9
+//! Tests transactions at their size limits, and one key or byte beyond. // G9
 
 use holdfast_machine::limits::{
     CONFLICTS_NAMED_MAX, ENTRY_BYTES_MAX, NAME_BYTES_MAX, OUTCOME_BYTES_MAX, TRANSACTION_BYTES_MAX,
@@ -24,7 +24,7 @@ impl Fixture {
         fixture
     }
 
-    /// Applies a request from the bytes of its entry, which must not be longer than entries may be.
+    /// Applies a request from the bytes of its entry, which must be within the entry size limit.
     fn apply(&mut self, request: Request) -> Response {
         let entry = Entry { clock_ms: 1, wall_ms: 1, requests: vec![request] };
         let bytes = entry.encode().expect("peers decode it");
@@ -86,7 +86,7 @@ fn as_many_keys_as_there_may_be_and_one_more() {
     assert_eq!(fixture.commit(vec![], written(0..keys + 1)), refusal);
     assert_eq!(fixture.commit(compared(1..keys + 1), written(0..keys)), refusal);
 
-    // Now none of these holds, and the outcome, which its session stores, names as many as fit.
+    // Now all these comparisons fail, and the outcome that the session stores lists as many as fit.
     let conflict = fixture.commit(compared(0..keys), vec![]).expect("a conflict is no refusal");
     let stm::Reply::Conflict { failed, total } = &conflict else { panic!("{conflict:?}") };
     assert_eq!(*total as usize, keys);
@@ -103,7 +103,7 @@ fn as_many_keys_as_there_may_be_and_one_more() {
 #[test]
 fn as_many_bytes_as_there_may_be_and_one_more() {
     let mut fixture = Fixture::new();
-    // Seven values of the largest size, and what is left for the eighth beside the keys.
+    // Seven values of maximum size, and an eighth that fills the space left after the keys.
     let bytes_of_keys = 2 * 8 * key(0).len();
     let left = TRANSACTION_BYTES_MAX - 7 * VALUE_BYTES_MAX - bytes_of_keys;
     let commit = |fixture: &mut Fixture, last: usize| {
@@ -119,7 +119,7 @@ fn as_many_bytes_as_there_may_be_and_one_more() {
     assert!(fixture.state.bytes() > TRANSACTION_BYTES_MAX as u64 - bytes_of_keys as u64);
 }
 
-/// The longest keys with the fewest bytes of values: then the numbers beside them take most.
+/// The longest keys with the smallest values, which maximises the overhead of the numbers.
 #[test]
 fn a_transaction_of_keys_alone_fits_into_an_entry() {
     let mut fixture = Fixture::new();
@@ -132,7 +132,7 @@ fn a_transaction_of_keys_alone_fits_into_an_entry() {
     assert_eq!(committed, Ok(stm::Reply::Committed));
 }
 
-// A forwarded commit of 2.8 MB took the leader 184 MiB before it was refused.
+// Regression test: a forwarded 2.8 MB commit used 184 MiB on the leader before it was refused.
 #[test]
 fn a_commit_far_above_the_limit_is_not_decoded() {
     let decode = |count| {

@@ -1,4 +1,5 @@
-//! Credentials, invitations and the seed at their limits, and owners that go with what they own. // A2 A5 A6 G9
+//! Tests credentials, invitations and the seed at their limits, and that owner rows are removed with their resources.
+//! // A2 A5 A6 G9
 
 use std::ops::Range;
 
@@ -165,7 +166,8 @@ fn owners_are_inherited_and_end_with_what_they_own() {
     assert_eq!(later.audit(), Ok(Vec::new()));
 }
 
-/// An idle leader did not advance the cluster clock, so each new leader gave a line its whole time again.
+/// Regression test: an idle leader did not advance the cluster clock, so each new leader gave a join line its full
+/// lifetime again.
 #[test]
 fn the_clock_runs_until_the_last_invitation_expires() {
     let mut cluster = secured();

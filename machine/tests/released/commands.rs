@@ -1,4 +1,4 @@
-//! Commands: one of each variant, and of each variant within.
+//! Frozen commands: one of each variant, including nested variants.
 
 use holdfast_machine::changesources::{self, Fence};
 use holdfast_machine::objects::{self, Body, Record, Small, Staged};
@@ -9,7 +9,7 @@ use holdfast_machine::{
 
 pub(crate) type Frozen = Vec<(Command, &'static str)>;
 
-/// Of commit ea948bb; below them, what came later.
+/// The replies of commit ea948bb, followed by later additions.
 pub(crate) fn all() -> Frozen {
     [
         sessions(),

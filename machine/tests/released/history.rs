@@ -1,5 +1,5 @@
-//! Below feature level 4, locks give the replies, revisions and rows that commit 1cde42b gives. Otherwise the
-//! digests of a cluster with both releases would differ.
+//! Tests that below feature level 4, locks produce the same replies, revisions and rows as in commit 1cde42b. Otherwise
+//! the digests would differ in a cluster that runs both releases.
 
 use holdfast_machine::locks::{self, Slots};
 use holdfast_machine::{
@@ -8,7 +8,7 @@ use holdfast_machine::{
 
 use crate::replay::random::Random;
 
-/// What this test computes with the machine of commit 1cde42b.
+/// The result of this test with the machine of commit 1cde42b.
 const FROZEN: &str = "311fd96f502faa3edc7bda9a9d1ec6f23249f6609117fc4ff2350ab893c7f48a";
 
 const HISTORIES: u64 = 40;
@@ -44,7 +44,7 @@ impl History {
         for index in 0..ENTRIES {
             let entry = Entry { clock_ms, wall_ms: clock_ms + 7, requests };
             self.apply(index, &entry, hasher);
-            // After a long pause, more leases have lapsed than one entry ends.
+            // After a long pause, more leases have lapsed than one entry can end.
             clock_ms += self.random.below(50) + if self.random.one_in(25) { 1500 } else { 0 };
             requests = Vec::new();
             for _ in 0..self.random.below(40) {

@@ -1,8 +1,9 @@
-//! The bytes that released versions wrote, frozen for good: logs, sessions and forwarded calls hold them.
+//! The bytes that released versions wrote. They are frozen permanently, because logs, sessions and forwarded calls
+//! contain them.
 //!
-//! Each file here has one of every variant, with its bytes. A test that fails says that a variant or a field has
-//! moved: put it back, and add the new one at the end. Bytes are never corrected here, only added.
-//! `src/refusal.rs` has those of every refusal; `scripts/formats` those of rows and of whole entries.
+//! Each file here has one of every variant, with its bytes. A failing test means that a variant or a field has moved:
+//! put it back, and add the new one at the end. Bytes are never corrected here, only added. `refusals.rs` has the bytes
+//! of every refusal, and `tests/scripts/formats` those of rows and whole entries.
 
 mod commands;
 mod history;
@@ -21,7 +22,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(digits).collect()
 }
 
-/// A command's bytes behind the version and the missing origin of its request.
+/// A command's bytes follow the version and the absent origin of its request.
 #[test]
 fn commands_keep_their_bytes() {
     for (command, frozen) in commands::all() {
@@ -32,7 +33,7 @@ fn commands_keep_their_bytes() {
     }
 }
 
-/// A reply's bytes behind the version, revision 1 and `Ok` of its response.
+/// A reply's bytes follow the version, revision 1 and the `Ok` of its response.
 #[test]
 fn replies_keep_their_bytes() {
     for (reply, frozen) in replies::all() {
@@ -43,7 +44,7 @@ fn replies_keep_their_bytes() {
     }
 }
 
-/// Fields are told by their place in this list.
+/// A field is encoded as its position in this list.
 #[test]
 fn fields_of_refusals_keep_their_numbers() {
     let fields = [
@@ -93,7 +94,7 @@ fn fields_of_refusals_keep_their_numbers() {
     }
 }
 
-/// No variant is missing: a new one does not compile until it has its place here, and in `all`.
+/// Ensures that no variant is missing: a new one does not compile until it is added here, and it must also be in `all`.
 #[test]
 fn every_connector_has_its_bytes() {
     let of_command = |command: &Command| match command {

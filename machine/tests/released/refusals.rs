@@ -1,4 +1,4 @@
-//! The stored bytes of every refusal, and what callers read of it.
+//! The stored bytes of every refusal, and the parts that callers see.
 
 use holdfast_machine::{Field, Refusal, Response};
 

@@ -1,4 +1,4 @@
-//! Replies: one of each variant.
+//! Frozen replies: one of each variant.
 
 use holdfast_machine::changesources::{self, Claimant};
 use holdfast_machine::{
@@ -7,7 +7,7 @@ use holdfast_machine::{
 
 pub(crate) type Frozen = Vec<(Reply, &'static str)>;
 
-/// Of commit ea948bb; below them, what came later.
+/// The replies of commit ea948bb, followed by later additions.
 pub(crate) fn all() -> Frozen {
     [
         sessions(),

@@ -1,4 +1,4 @@
-//! Makes random entries. Names, ids and clients are few, so that requests meet often.
+//! Generates random entries. There are few names, ids and clients, so that requests often collide.
 
 use holdfast_machine::changesources::{self, Fence};
 use holdfast_machine::fenced;
@@ -11,20 +11,20 @@ use crate::replay::locks;
 use crate::replay::random::Random;
 use crate::replay::stored::Clients;
 
-/// What a log entry is to carry.
+/// The content of a generated log entry.
 pub(crate) enum Made {
     Blank,
     Membership(Vec<u8>),
     Batch(Entry),
 }
 
-/// A client as it sees itself.
+/// A client's own state.
 #[derive(Clone, Default)]
 struct Client {
     session: u64,
     next_seq: u64,
     first_incomplete: u64,
-    /// What it has sent, to be sent again.
+    /// Its sent requests, for resending.
     sent: Vec<Request>,
 }
 
@@ -38,12 +38,12 @@ pub(crate) struct Generator {
     tokens: Vec<u64>,
     /// Which change sources were waited for, and with which lease.
     places: Vec<(String, i64, u64)>,
-    /// Where somebody asked for the right to create, and under which token.
+    /// The items for which a client asked for the right to create, and its token.
     creations: Vec<(String, i64, String, u64)>,
     revisions: Vec<u64>,
     stored: Clients,
     locks: locks::Clients,
-    /// What variables were when somebody read them, to be compared with.
+    /// Variables as clients have read them, for later comparisons.
     read: Vec<(String, stm::Comparison)>,
     /// Whether so many leases lapse together that one entry cannot end them all.
     has_many_leases: bool,
@@ -89,7 +89,7 @@ impl Generator {
         Made::Batch(Entry { clock_ms: self.clock_ms, wall_ms, requests })
     }
 
-    /// Takes in what the clients get to know.
+    /// Records what the clients learn from an entry's responses.
     pub(crate) fn learn(&mut self, entry: &Entry, applied: &Applied) {
         for (request, response) in entry.requests.iter().zip(&applied.responses) {
             self.revisions.push(response.revision);
@@ -192,7 +192,7 @@ impl Generator {
         }
         if self.random.one_in(5) {
             let sent = &self.clients[usize::try_from(slot).expect("it is small")].sent;
-            // A late one, more often: it may not have been answered yet.
+            // Prefer a recent request, which may not have been answered yet.
             let late = if self.random.one_in(3) { 0 } else { sent.len().saturating_sub(4) };
             if let Some(mut again) = self.random.pick(&sent[late..]).cloned() {
                 if let Some(origin) = &mut again.origin {
@@ -220,7 +220,7 @@ impl Generator {
         let origin = (!is_of_nodes && !self.random.one_in(200)).then_some(origin);
         let mut request = Request { origin, command };
         if self.random.one_in(2) {
-            // Half of all requests come by way of the leader's admission, with its notes.
+            // Half of all requests go through the leader's admission, and get its notes.
             let _ = state.admit(&mut request);
         }
         let client = self.client(slot);
@@ -286,7 +286,7 @@ impl Generator {
 
     fn state_command(&mut self) -> values::Command {
         let namespace = self.namespace();
-        // Some write what others would create.
+        // Some writes go to the values that other clients want to create.
         let kind = if self.random.one_in(6) { "created" } else { "key" };
         let (object, name) = (self.id(), self.name(kind, 3));
         let (value, fence) = (self.value(), self.fence());
@@ -302,7 +302,7 @@ impl Generator {
                 values::Command::Edit { namespace, object, name, edit, fence }
             }
             6 => {
-                // Hardly a value is a number but those that are only added to.
+                // Use separate names for additions, because other values are rarely numbers.
                 let kind = if self.random.one_in(6) { "key" } else { "number" };
                 let (name, edit) = (self.name(kind, 2), Edit::Add(1));
                 values::Command::Edit { namespace, object, name, edit, fence }
@@ -325,7 +325,7 @@ impl Generator {
         }
     }
 
-    /// What those do who would create a value: ask, and then renew, give up or write it.
+    /// A command of a client that wants to create a value: it asks, and then renews, gives up or writes.
     fn creation_command(&mut self) -> Command {
         let late = self.creations.len().saturating_sub(8);
         let known = self.random.pick(&self.creations[late..]).cloned();
@@ -363,7 +363,7 @@ impl Generator {
         }
     }
 
-    /// Rows whose names and ids often are somebody's already, mostly in this way and sometimes in another.
+    /// Rows whose names and ids often exist already, usually with the same content and sometimes in conflict.
     fn import_command(&mut self) -> import::Command {
         let (namespace, count) = (self.namespace(), 1 + self.random.below(3));
         let rows = (0..count).map(|_| {
@@ -391,7 +391,7 @@ impl Generator {
         import::Command { namespace, rows }
     }
 
-    /// What transactions do: they compare what they have read, now or a while ago, and write some of it.
+    /// A transaction that compares what it has read, now or earlier, and writes some of it.
     fn transaction(&mut self, state: &State) -> stm::Command {
         let namespace = self.namespace();
         for _ in 0..2 {
@@ -443,7 +443,7 @@ impl Generator {
         stm::Command { namespace, comparisons, writes }
     }
 
-    /// The key of one of a few variables; once in a while it is too long.
+    /// The key of one of a few variables. Occasionally it is too long.
     fn variable(&mut self) -> Bytes {
         self.name("variable", 4).into_bytes().into()
     }
@@ -520,7 +520,7 @@ impl Generator {
         if self.random.one_in(10) { "other".to_owned() } else { "default".to_owned() }
     }
 
-    /// One of a few names; once in a while one that is too long.
+    /// One of a few names. Occasionally it is too long.
     fn name(&mut self, kind: &str, names: u64) -> String {
         match self.random.below(150) {
             0 => kind.repeat(limits::NAME_BYTES_MAX),
@@ -545,7 +545,7 @@ impl Generator {
         self.random.one_in(8).then_some(fence)
     }
 
-    /// A lease, more often a late one.
+    /// A lease, usually a recent one.
     fn lease(&mut self) -> u64 {
         let late = self.leases.len().saturating_sub(6);
         let from = if self.random.one_in(5) { &self.leases } else { &self.leases[late..] };

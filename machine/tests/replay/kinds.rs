@@ -1,11 +1,11 @@
-//! The kinds of answers that random histories must come upon, to be worth their time.
+//! The kinds of answers that random histories must produce to be useful.
 
 use holdfast_machine::{
     Reply, Response, changesources, creators, import, level, locks, masters, objects, sessions,
     stm, values,
 };
 
-/// All that the generator can reach.
+/// All kinds that the generator can reach.
 pub(crate) const ALL: [&str; 99] = [
     "opened",
     "kept",
@@ -108,7 +108,7 @@ pub(crate) const ALL: [&str; 99] = [
     "LEASE_WITHOUT_MASTER",
 ];
 
-/// Which of them a response is.
+/// The kind of a response.
 pub(crate) fn kind(response: &Response) -> &'static str {
     match &response.outcome {
         Err(refusal) => refusal.reason(),

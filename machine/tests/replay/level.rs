@@ -1,12 +1,12 @@
-//! The feature level in random histories, and the ids of sessions that follow from it.
+//! The feature level in random histories, and its effect on session ids.
 
 use holdfast_machine::level::{self, Command, Reply};
 use holdfast_machine::{Request, sessions};
 
 use crate::replay::random::Random;
 
-/// A request for the next level, or for one that does not follow. Beyond the levels that this build knows a node
-/// stops, so there is none of those.
+/// A request for the next level, or for an out-of-order one. Never above the levels that this build knows, because that
+/// would stop a node.
 pub(crate) fn raise(random: &mut Random, present: u32) -> Request {
     let levels = if present == level::FIRST { 1..=3 } else { 1..=level::KNOWN };
     let levels: Vec<_> = levels.collect();
@@ -14,7 +14,7 @@ pub(crate) fn raise(random: &mut Random, present: u32) -> Request {
     Request::raise(asked, random.next())
 }
 
-/// What the level should be, and the number that session ids begin behind.
+/// The expected level and base of the session ids.
 pub(crate) struct Model {
     level: u32,
     sessions_from: u64,

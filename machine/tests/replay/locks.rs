@@ -1,4 +1,4 @@
-//! Random calls for locks, and what must hold of the answers.
+//! Random lock commands, and the checks on their answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use crate::replay::random::Random;
 /// A lock: its namespace and name.
 pub(crate) type Lock = (String, String);
 
-/// What clients know of locks.
+/// What clients know about locks.
 #[derive(Default)]
 pub(crate) struct Clients {
     /// Grants, by their locks and tokens.
     grants: Vec<(Lock, u64)>,
-    /// Who waits for which lock.
+    /// Which lease waits for which lock.
     places: Vec<(Lock, u64)>,
 }
 
@@ -26,7 +26,7 @@ impl Clients {
         namespace: String,
         lease: u64,
     ) -> Command {
-        // Lock 0 is shared by weights, which takes more requests to show anything.
+        // Favour lock 0, because it is shared by weights and needs more requests to show anything.
         let which = random.below(7).saturating_sub(3);
         let name = format!("lock-{which}");
         match random.below(9) {
@@ -75,7 +75,7 @@ impl Clients {
         }
     }
 
-    /// One of the last grants, to be used or given back.
+    /// One of the recent grants, to use or release.
     pub(crate) fn grant(&self, random: &mut Random, lock: Lock) -> (Lock, u64) {
         let late = self.grants.len().saturating_sub(4);
         random.pick(&self.grants[late..]).cloned().unwrap_or((lock, 1))
@@ -96,25 +96,25 @@ impl Clients {
     }
 }
 
-/// What must hold, told without rows.
+/// A model of the expected behaviour that does not use rows.
 #[derive(Default)]
 pub(crate) struct Model {
     /// The holders after the last entry: lock and token, with the lease.
     held: BTreeMap<(Lock, u64), u64>,
-    /// Grants that were seen, and then seen no more.
+    /// Grants that were seen and have since ended.
     ended: BTreeSet<(Lock, u64)>,
     /// The highest token of each lock.
     tokens: BTreeMap<Lock, u64>,
-    /// The capacity and the weight of each lease's last accepted request for a lock, if it named them.
+    /// The capacity and the weight of each lease's last accepted request for a lock, if it specified them.
     units: BTreeMap<(Lock, u64), Option<(u64, u64)>>,
     /// The queues after the last entry.
     queues: BTreeMap<Lock, Vec<u64>>,
-    /// The leases that have stopped waiting since then; they may be back at another place.
+    /// The leases that have stopped waiting since the last entry. They may have rejoined at another place.
     moved: BTreeSet<u64>,
 }
 
 impl Model {
-    /// Takes in a request that was carried out.
+    /// Records an applied request.
     pub(crate) fn learn(&mut self, command: &Command, reply: &Reply) {
         let (namespace, name, lease, units) = match command {
             Command::Ask {
@@ -130,7 +130,7 @@ impl Model {
         }
     }
 
-    /// L4: the holders fit into the capacity, the first waiter does not fit beside them, and all have what they
+    /// L4: the holders fit into the capacity, the first waiter does not fit alongside them, and all have what they
     /// asked for.
     fn check_weights(&self, id: &Lock, lock: &locks::Held) {
         let units = |lease: u64| self.units[&(id.clone(), lease)];
@@ -159,7 +159,7 @@ impl Model {
         assert!(!behind.any(holds), "{lock:?} after {:?}", self.queues.get(id));
     }
 
-    /// L2: a token is of a grant that has not ended.
+    /// L2: a token belongs to a grant that has not ended.
     pub(crate) fn check_fenced(&self, command: &fenced::Command) {
         let namespace = match &command.write {
             fenced::Write::State(
@@ -173,7 +173,7 @@ impl Model {
         assert!(!self.ended.contains(&grant), "{command:?} was carried out");
     }
 
-    /// L1, L2: never more holders than slots; a grant that has ended never comes back, and tokens rise.
+    /// L1, L2: there are never more holders than slots, an ended grant never returns, and tokens increase.
     pub(crate) fn check_state(&mut self, state: &State, is_live: impl Fn(u64) -> bool) {
         let (mut held, mut queues) = (BTreeMap::new(), BTreeMap::new());
         for namespace in ["default", "other"] {

@@ -1,12 +1,12 @@
-//! Random histories, from seeds: all ways of coming to a state lead to the same one, and what must always
-//! hold does, after every entry.
+//! Seeded random histories. They check that every way of reaching a state gives the same result, and that the
+//! invariants hold after every entry.
 //!
-//! Three replicas apply each history. The first applies entries as they were made. The second applies what
-//! it decodes from their bytes. The third is thrown away at random points and read back from rows: the fold
-//! of all changes, and the header row. Responses, changes, header, digest and rows must agree. A model that
-//! knows nothing of rows checks the answers.
+//! Three replicas apply each history. The first applies the entries as they were generated. The second applies them
+//! after encoding and decoding. The third is discarded at random points and rebuilt from the folded changes and the
+//! header row. Responses, changes, header, digest and rows must agree. A model that does not use rows checks the
+//! answers.
 //!
-//! `HOLDFAST_SEEDS=10000` runs more histories, `HOLDFAST_SEED=17` only that one.
+//! `HOLDFAST_SEEDS=10000` runs more histories, and `HOLDFAST_SEED=17` runs only that one.
 
 #![expect(clippy::disallowed_methods, reason = "seeds come from the environment")]
 
@@ -60,7 +60,7 @@ struct History {
     /// The fold of all changes, as a store keeps it.
     stored: BTreeMap<Bytes, Bytes>,
     term: u64,
-    /// The kinds of answers there were.
+    /// The kinds of answers seen so far.
     seen: BTreeSet<&'static str>,
 }
 
@@ -80,7 +80,7 @@ impl History {
         }
     }
 
-    /// Runs the history; says which kinds of answers there were.
+    /// Runs the history, and returns the kinds of answers seen.
     fn run(mut self) -> BTreeSet<&'static str> {
         for index in 0..ENTRIES {
             self.term += u64::from(self.random.one_in(20));
@@ -142,7 +142,8 @@ impl History {
         self.seen.extend(applied.responses.iter().map(kinds::kind));
     }
 
-    /// Revisions of changes rise without a gap from the one before the entry to the one after.
+    /// Checks that the changes' revisions increase without a gap, from the revision before the entry to the one after
+    /// it.
     fn check_changes(&self, applied: &Applied, before: u64) {
         let mut revision = before;
         for change in &applied.changes {
@@ -165,7 +166,7 @@ impl History {
         }
     }
 
-    /// Throws the third replica away and reads it back from what is stored.
+    /// Discards the third replica and rebuilds it from the stored rows.
     fn restart(&mut self) {
         let rows = self.stored.iter().map(|(key, value)| (key.clone(), value.clone()));
         let header = self.restarted.header_row();
@@ -180,7 +181,7 @@ impl History {
     }
 }
 
-/// The rows that clients store have not grown by more than the request said that they would. // G9
+/// Checks that client data has not grown by more than the request's estimate. // G9
 fn check_growth(before: &State, request: &Request, applied: &Applied) {
     let old: BTreeMap<&Bytes, &Bytes> = before.rows().collect();
     let mut new: BTreeMap<&Bytes, usize> = BTreeMap::new();
@@ -195,11 +196,11 @@ fn check_growth(before: &State, request: &Request, applied: &Applied) {
         .filter_map(|body| body.bytes.as_ref())
         .map(|b| b.len() as u64)
         .sum::<u64>();
-    // The prefixes of objects, their ids and their values, of variables and of stored objects; docs/formats.md lists them.
+    // The prefixes of objects, their ids and values, variables, and stored objects. docs/formats.md lists them.
     let is_counted = |key: &Bytes| matches!(key[0], 0x20..=0x22 | 0x50 | 0x60..=0x66);
     for (key, bytes) in new.into_iter().filter(|(key, _)| is_counted(key)) {
         added += bytes as u64;
-        // A value that is replaced keeps its numbers, which may have become longer ones.
+        // A replaced value keeps its numbers, whose encoding may have become longer.
         numbers += 3 * 9;
         removed += old.get(key).map_or(0, |value| key.len() + value.len()) as u64;
     }

@@ -1,4 +1,4 @@
-//! What must hold of the answers, told without rows.
+//! A model of the expected answers that does not use rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,14 +23,14 @@ struct Value {
     writes: Vec<(u64, u64)>,
 }
 
-/// A caller that would create a value.
+/// A caller that wants to create a value.
 struct Caller {
     token: u64,
     ttl_ms: u64,
     deadline_ms: u64,
 }
 
-/// A lease, as its holder and the clock make it.
+/// The expected state of a lease, given its holder's commands and the clock.
 struct Lease {
     ttl_ms: u64,
     grace_ms: u64,
@@ -44,15 +44,15 @@ pub(crate) struct Model {
     outcomes: BTreeMap<(u64, u64), Response>,
     /// The highest token of each change source.
     tokens: BTreeMap<Source, u64>,
-    /// Tokens that were seen no more after they had been seen.
+    /// Tokens that were seen and have since ended.
     ended: BTreeSet<(Source, u64)>,
-    /// The present claims, as they were seen after the last entry.
+    /// The current claims, as seen after the last entry.
     claims: BTreeMap<Source, (i64, u64)>,
     /// The group of each change source that is in one.
     groups: BTreeMap<Source, String>,
     leases: BTreeMap<u64, Lease>,
     items: BTreeMap<Item, Value>,
-    /// Who would create a value, in the order in which they came. The first one may.
+    /// The callers that want to create each value, in arrival order. The first has the right.
     creators: BTreeMap<Item, Vec<Caller>>,
     ids: BTreeMap<String, i64>,
     stored: stored::Model,
@@ -89,8 +89,8 @@ impl Model {
         self.variables.check_state(state);
     }
 
-    /// M3, M6: a renewal counts the ttl, or the grace, from then; shrinking a lease leaves it its grace and never more than it had,
-    /// and only by the number of its last renewal.
+    /// M3, M6: a renewal restarts the ttl or the grace. Shrinking caps a lease at its grace, never extends it, and
+    /// needs the number of its last renewal.
     fn check_lease(&mut self, request: &Request, response: &Response, clock_ms: u64) {
         use masters::Command as Ask;
         if let Command::Locks(holdfast_machine::locks::Command::OpenLease {
@@ -133,7 +133,7 @@ impl Model {
         }
     }
 
-    /// M4: what a lease has left is what its renewals, the clock and broken connections have left it.
+    /// M4: a lease's remaining time matches its renewals, the clock and broken connections.
     fn check_deadlines(&self, state: &State) {
         for namespace in NAMESPACES {
             for master in masters::list(state, namespace).expect("no fault") {
@@ -144,7 +144,7 @@ impl Model {
         }
     }
 
-    /// G4: whether the request was run now; if it was before, it must have been answered as then.
+    /// G4: returns whether the request ran now. If it ran earlier, it must get the same answer as then.
     fn is_first_outcome(&mut self, request: &Request, response: &Response) -> bool {
         match (&request.origin, &response.outcome) {
             (None, _) => true,
@@ -234,7 +234,7 @@ impl Model {
         }
     }
 
-    /// S7: whatever was taken in is here, and under its own id.
+    /// S7: every imported row exists under its own id.
     fn check_import(&mut self, command: &import::Command, write: (u64, u64)) {
         let namespace = &command.namespace;
         for row in &command.rows {
@@ -273,7 +273,7 @@ impl Model {
         self.ids.insert(name, id);
     }
 
-    /// S3, S4: what a write says it did is what it did, and should have done.
+    /// S3, S4: a write's reply matches what it did and what it should have done.
     fn check_state(&mut self, command: &values::Command, reply: &values::Reply, write: (u64, u64)) {
         match (command, reply) {
             (
@@ -339,7 +339,7 @@ impl Model {
         }
     }
 
-    /// What an edit should make of an item, and of which sum it tells.
+    /// The expected result of an edit on an item. Also checks the reported sum.
     fn edited(&self, item: &Item, edit: &Edit, sum: Option<i64>) -> Vec<u8> {
         let present = self.items.get(item).map(|present| present.value.to_vec());
         match edit {
@@ -353,8 +353,8 @@ impl Model {
         }
     }
 
-    /// Whether a set loses: to another revision than it names, or to another session's write that it did not
-    /// know of.
+    /// Whether a set loses, either to a different revision than it expects, or to another session's write that it did
+    /// not know about.
     fn loses(&self, item: &Item, session: u64, expected: Option<u64>, noted: Option<u64>) -> bool {
         let writes = self.items.get(item).map_or(&[][..], |value| &value.writes);
         match (expected, noted) {
@@ -370,7 +370,7 @@ impl Model {
         self.items.get(item).and_then(|value| value.writes.last()).map_or(0, |write| write.1)
     }
 
-    /// An equal value is no write.
+    /// Writing an equal value does not count as a write.
     fn write(&mut self, item: &Item, value: &Bytes, write: (u64, u64)) {
         let new = || Value { value: value.clone(), writes: vec![] };
         let present = self.items.entry(item.clone()).or_insert_with(new);
@@ -381,7 +381,7 @@ impl Model {
         self.creators.remove(item);
     }
 
-    /// S5: whose time is over goes, and the next one has the right from here on.
+    /// S5: expired callers are removed, and the next one gets the right from now on.
     fn end_creations(&mut self, clock_ms: u64) {
         for callers in self.creators.values_mut() {
             let before = callers.first().map(|first| first.token);
@@ -400,7 +400,7 @@ impl Model {
         self.creators.get(item)?.first().map(|first| first.token)
     }
 
-    /// S5: of those who would create a value, the first may; who comes later waits, and is told a value.
+    /// S5: the first caller may create the value. Later callers wait, or are told the value.
     fn check_creation(
         &mut self,
         command: &creators::Command,
@@ -451,7 +451,7 @@ impl Model {
         }
     }
 
-    /// S5: only who may not create is told so.
+    /// S5: only a caller without the right to create is refused.
     fn check_creation_lost(&self, request: &Request, refusal: &Refusal) {
         let Refusal::CreationLost { token } = refusal else { return };
         let (may_wait, item) =
@@ -477,7 +477,7 @@ impl Model {
         assert!(may_wait || !waits, "{refusal}");
     }
 
-    /// S5: the queues are the same.
+    /// S5: the queues match the model.
     fn check_creators(&mut self, state: &State) {
         self.creators.retain(|_, callers| !callers.is_empty());
         for ((namespace, object, name), callers) in &self.creators {
@@ -493,7 +493,7 @@ impl Model {
         assert_eq!(small, stands);
     }
 
-    /// C5: each grant's token is above all before it; a repeated claim gets the present one.
+    /// C5: each grant's token is above all earlier ones, and a repeated claim gets the current token.
     fn check_grant(
         &mut self,
         command: &changesources::Command,
@@ -525,7 +525,7 @@ impl Model {
         if let changesources::Reply::Granted { token } = reply {
             let source = (namespace, changesource);
             let highest = self.tokens.entry(source.clone()).or_default();
-            // A repeated claim, or one that was granted to who waited, names an earlier grant.
+            // A repeated claim, or one that was granted to a waiter, reports an earlier grant.
             let is_repeatable = matches!(
                 command,
                 changesources::Command::Claim { .. } | changesources::Command::Await { .. }
@@ -537,7 +537,7 @@ impl Model {
         }
     }
 
-    /// C4: nobody reads a change source as owned by two, or by a master whose lease has lapsed.
+    /// C4: no read shows a change source with two owners, or with an owner whose lease has lapsed.
     fn check_claims(&mut self, state: &State) {
         let clock_ms = state.header().clock_ms;
         let is_due = state.next_deadline_ms().is_some_and(|due_ms| due_ms <= clock_ms);
@@ -547,7 +547,7 @@ impl Model {
             let mut owned: BTreeMap<i64, u32> = BTreeMap::new();
             for changesource in &sources {
                 let Some(claimant) = &changesource.claimant else {
-                    // C6: nothing is free that somebody waits for, once all that is due is done.
+                    // C6: once all due work is done, no free change source has waiters.
                     let waiting = changesources::waiting(state, namespace, changesource.id);
                     let waiting = waiting.expect("no fault");
                     assert!(waiting.is_empty() || is_due, "{waiting:?} wait for {changesource:?}");
@@ -555,7 +555,7 @@ impl Model {
                 };
                 let source = (namespace.to_owned(), changesource.id);
                 *owned.entry(claimant.master).or_default() += 1;
-                // It may have been granted to who waited, which is no reply.
+                // It may have been granted to a waiter, which produces no reply.
                 let highest = self.tokens.entry(source.clone()).or_default();
                 assert!(claimant.token >= *highest, "{claimant:?} behind {highest}");
                 assert!(claimant.token <= state.header().revision, "{claimant:?}");
@@ -587,7 +587,7 @@ impl Model {
         self.claims = claims;
     }
 
-    /// C7: all change sources of a group have one owner, one token and one queue, or none.
+    /// C7: all change sources of a group have the same owner, token and queue, or none.
     fn check_groups(&self, state: &State, namespace: &str, sources: &[ChangeSource]) {
         let mut grants = BTreeMap::new();
         for ChangeSource { id, claimant, group, .. } in sources {
@@ -601,7 +601,7 @@ impl Model {
         }
     }
 
-    /// S2: what was written is what is read.
+    /// S2: reads return what was written.
     fn check_items(&self, state: &State) {
         let mut items = BTreeMap::new();
         for namespace in NAMESPACES {

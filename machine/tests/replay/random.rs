@@ -1,4 +1,4 @@
-//! A small generator of pseudo-random numbers: the same seed gives the same numbers for ever.
+//! A small pseudo-random number generator. The same seed always gives the same numbers.
 //!
 //! SplitMix64 (Steele, Lea and Flood, OOPSLA 2014).
 
@@ -10,7 +10,7 @@ impl Random {
         Random(seed)
     }
 
-    /// Another generator, whose numbers do not depend on how many this one gives.
+    /// An independent generator, whose numbers do not depend on how many this one produces.
     pub(crate) fn fork(&mut self) -> Self {
         Random(self.next())
     }

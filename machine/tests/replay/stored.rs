@@ -1,5 +1,4 @@
-//! Stored objects in random histories: what their clients do, and what must hold of the answers, told without
-//! rows.
+//! Stored objects in random histories: their clients' commands, and a model of the answers that does not use rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +9,7 @@ use crate::replay::random::Random;
 
 const NAMESPACES: [&str; 2] = ["default", "other"];
 
-/// What clients know of ids and uploads.
+/// What clients know about ids and uploads.
 #[derive(Default)]
 pub(crate) struct Clients {
     ids: Vec<u64>,
@@ -26,7 +25,7 @@ struct Upload {
 }
 
 impl Clients {
-    /// Takes in what clients get to know.
+    /// Records what clients learn from a reply.
     pub(crate) fn learn(&mut self, command: &Command, reply: &Reply) {
         match (command, reply) {
             (Command::LeaseIds { count, .. }, Reply::Leased { first }) => {
@@ -45,7 +44,7 @@ impl Clients {
         }
     }
 
-    /// What a client does next.
+    /// A client's next command.
     pub(crate) fn command(&mut self, random: &mut Random) -> Command {
         let other = random.one_in(10);
         let namespace = NAMESPACES[usize::from(other)].to_owned();
@@ -85,7 +84,7 @@ impl Clients {
         }
     }
 
-    /// One of the late ids; once in a while one that was not given out.
+    /// One of the recent ids, or occasionally one that was never issued.
     fn id(&self, random: &mut Random) -> u64 {
         let late = self.ids.len().saturating_sub(8);
         let known = random.pick(&self.ids[late..]).copied();
@@ -99,7 +98,7 @@ fn record(id: u64, random: &mut Random) -> Record {
     Record { id, class_name, metadata }
 }
 
-/// One of a few, so that bodies share chunks.
+/// One of a few byte strings, so that bodies share chunks.
 fn bytes(random: &mut Random) -> Bytes {
     vec![b'a'; 1 + usize::try_from(random.below(4)).expect("small")].into()
 }
@@ -111,7 +110,7 @@ fn body(random: &mut Random) -> Body {
     }
 }
 
-/// An object as it should be.
+/// The expected state of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Object {
     record: Record,
@@ -127,23 +126,23 @@ struct Open {
     objects: BTreeMap<u64, Object>,
 }
 
-/// What there should be.
+/// The expected objects and uploads.
 #[derive(Default)]
 pub(crate) struct Model {
     ids_given: u64,
     objects: BTreeMap<(String, u64), Object>,
     uploads: BTreeMap<u64, Open>,
-    /// The fold of what came and went, as a store keeps it.
+    /// The fold of all body changes, as a store keeps it.
     bodies: BTreeMap<Hash, Bytes>,
 }
 
 impl Model {
-    /// An upload is over when its time is.
+    /// Ends the uploads whose deadline has passed.
     pub(crate) fn expire(&mut self, clock_ms: u64) {
         self.uploads.retain(|_, upload| upload.deadline_ms > clock_ms);
     }
 
-    /// What an answer says is what should have been done.
+    /// Checks that a reply matches what should have happened.
     pub(crate) fn check(&mut self, command: &Command, reply: &Reply, at: (u64, u64)) {
         let (revision, clock_ms) = at;
         match (command, reply) {
@@ -216,7 +215,7 @@ impl Model {
         Some(open)
     }
 
-    /// Only what should be refused is.
+    /// Checks that a refusal is justified.
     pub(crate) fn check_refusal(&self, command: &Command, refusal: &Refusal) {
         let is_issued = |id: &u64| {
             (limits::OBJECT_ID_FIRST..limits::OBJECT_ID_FIRST + self.ids_given).contains(id)
@@ -244,7 +243,7 @@ impl Model {
         }
     }
 
-    /// What is seen is what should be, and its bodies are kept; nothing else is.
+    /// Checks that exactly the expected objects are visible, and that exactly their bodies are kept.
     pub(crate) fn check_state(&mut self, applied: &Applied, state: &State) {
         for body in &applied.bodies {
             match &body.bytes {

@@ -1,4 +1,4 @@
-//! What must hold of variables and their commits.
+//! Checks on variables and their commits.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,8 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    /// T1, T2: a commit is carried out exactly if all that it compares is as it says, so that no update is lost
-    /// and nothing that was read is stale; the comparisons that failed are named.
+    /// T1, T2: a commit is applied exactly if all its comparisons hold, so no update is lost and no read is stale. The
+    /// reply lists the failed comparisons.
     pub(crate) fn check(&mut self, command: &stm::Command, reply: &stm::Reply, revision: u64) {
         let namespace = &command.namespace;
         let stands = |comparison: &stm::Comparison| {
@@ -63,7 +63,7 @@ impl Model {
         }
     }
 
-    /// T2: only a comparison that names what was never there is refused as one from the future.
+    /// T2: a comparison is refused as being from the future only if it names a state that never existed.
     pub(crate) fn check_from_future(&self, request: &Request, refusal: &Refusal, revision: u64) {
         let Refusal::VersionFromFuture { nth, found, .. } = refusal else { return };
         let (Command::Stm(command)
@@ -84,7 +84,7 @@ impl Model {
         assert!(is_from_future && (*found == here || *found == last), "{refusal}: {request:?}");
     }
 
-    /// T5: what was committed is what is read; the version counts the writes.
+    /// T5: reads return what was committed, and the version counts the writes.
     pub(crate) fn check_state(&self, state: &State) {
         for namespace in NAMESPACES {
             let page = stm::list(state, namespace, b"", b"").expect("no fault");

@@ -31,7 +31,7 @@ pub(crate) struct Runner {
     /// The requests of the open entry, between `begin` and `commit`, and who made them.
     open: Option<Vec<(String, Request)>>,
     shows_bookkeeping: bool,
-    /// Show what those who watch learn, and not the changed rows.
+    /// Whether to show watch events instead of changed rows.
     shows_events: bool,
 }
 
@@ -47,7 +47,7 @@ impl Runner {
         }
     }
 
-    /// Applies one entry and shows what came of it.
+    /// Applies one entry and shows the result.
     fn apply(&mut self, requests: Vec<(String, Request)>) -> Result<String> {
         let (names, requests): (Vec<_>, Vec<_>) = requests.into_iter().unzip();
         let entry = Entry { clock_ms: self.clock_ms, wall_ms: 1_000_000 + self.clock_ms, requests };
@@ -142,7 +142,7 @@ impl Runner {
         })
     }
 
-    /// Shows what the leader would do with a request; nothing is applied, and no number used up.
+    /// Shows what the leader would do with a request, without applying it or using up a number.
     fn admit(&self, request: &mut Request) -> String {
         match self.state.admit(request) {
             Admission::Propose => format!("propose{}", show::note(request)),
@@ -154,7 +154,7 @@ impl Runner {
         }
     }
 
-    /// Reads the state back from its rows; it must be the same.
+    /// Rebuilds the state from its rows, and checks that it is the same.
     fn reread(&self) -> Result<()> {
         let rows = self.state.rows().map(|(key, value)| (key.clone(), value.clone()));
         let reread = State::from_rows(rows.chain([self.state.header_row()]))?;

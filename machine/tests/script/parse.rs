@@ -1,4 +1,4 @@
-//! From the words of a script to commands of the state machine.
+//! Parses script lines into commands of the state machine.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -71,7 +71,7 @@ impl Args {
     }
 }
 
-/// `x.5` is a text of five letters, `_n` is the number of the repetition.
+/// Expands `x.5` to a string of five letters, and `_n` to the number of the repetition.
 fn expand(word: &str, nth: u64) -> String {
     match word.strip_prefix("x.").and_then(|len| len.parse().ok()) {
         Some(len) => "x".repeat(len),
@@ -389,7 +389,7 @@ fn stored(name: &str, args: &Args) -> Result<objects::Command> {
     })
 }
 
-/// `ID/BODY`, of the class and with the metadata that the arguments name.
+/// `ID/BODY`, with the class and metadata from the arguments.
 fn object(word: &str, args: &Args) -> Result<(Record, String)> {
     let (number, body) = word.split_once('/').ok_or("an object is ID/BODY")?;
     let class_name = args.key("class").map_or("Job".to_owned(), |name| expand(name, 1));
@@ -404,7 +404,7 @@ pub(super) fn metadata(args: &Args) -> BTreeMap<String, String> {
     parts.chunks(2).map(|pair| (pair[0].to_owned(), pair[1..].concat())).collect()
 }
 
-/// Ids are written as their distance from the first.
+/// Scripts write ids as offsets from the first id.
 pub(super) fn id(number: &str) -> Result<u64> {
     Ok(limits::OBJECT_ID_FIRST.checked_add_signed(number.parse()?).ok_or("an id is a number")?)
 }
@@ -413,12 +413,12 @@ fn bytes(text: &str) -> Bytes {
     expand(text, 1).into_bytes().into()
 }
 
-/// The hash of a chunk that is written as its bytes.
+/// The hash of a chunk, which scripts write as its bytes.
 fn hash(text: &str) -> Hash {
     Hash::of(expand(text, 1).as_bytes())
 }
 
-/// What the cluster is told of an instance's secret.
+/// The hash of an instance's secret, which is all that the cluster sees.
 fn instance(name: &str) -> [u8; 32] {
     *blake3::hash(name.as_bytes()).as_bytes()
 }

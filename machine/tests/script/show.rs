@@ -1,4 +1,4 @@
-//! From what the state machine answers to the output of a script.
+//! Formats the state machine's answers as script output.
 
 use std::fmt::Write as _;
 
@@ -13,12 +13,12 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether a change is to a session's own rows, which most stories are not about.
+/// Whether a change affects a session's own rows, which most scripts do not show.
 pub(super) fn is_bookkeeping(change: &Change) -> bool {
     matches!(change.key.first(), Some(0x10..=0x1f)) || *change.key == [0x01, 4]
 }
 
-/// The bodies that came and went.
+/// The added and removed bodies.
 pub(super) fn bodies(bodies: &[BodyChange]) -> Result<String> {
     let mut out = String::new();
     for BodyChange { hash, bytes } in bodies {
@@ -30,7 +30,7 @@ pub(super) fn bodies(bodies: &[BodyChange]) -> Result<String> {
     Ok(out)
 }
 
-/// The changed rows; of very many, the first and the last.
+/// The changed rows. If there are very many, shows only the first and the last.
 pub(super) fn changes(changes: &[&Change]) -> Result<String> {
     const EDGE: usize = 10;
     let hidden = changes.len().saturating_sub(2 * EDGE + 5);
@@ -48,7 +48,7 @@ pub(super) fn changes(changes: &[&Change]) -> Result<String> {
     Ok(out)
 }
 
-/// What those who watch learn of the changes.
+/// The watch events for the changes.
 pub(super) fn events(changes: &[Change]) -> Result<String> {
     let mut out = String::new();
     for change in changes {
@@ -61,7 +61,7 @@ pub(super) fn events(changes: &[Change]) -> Result<String> {
     Ok(out)
 }
 
-/// Writes long runs of the letter x as scripts do.
+/// Abbreviates long runs of the letter x, as scripts do.
 fn shorten(row: &str) -> String {
     let is_run = |piece: &str| piece.len() > 50 && piece.bytes().all(|byte| byte == b'x');
     row.split('"')
@@ -97,7 +97,7 @@ pub(super) fn response(response: &Response) -> String {
     format!("{} {outcome}", response.revision)
 }
 
-/// The note of a set, as admission has filled it in.
+/// The note that admission has added to a set.
 pub(super) fn note(request: &Request) -> String {
     if let Command::State(values::Command::Set { noted_revision: Some(note), .. }) =
         &request.command
@@ -124,7 +124,7 @@ fn state_reply(reply: &values::Reply) -> String {
     }
 }
 
-/// A conflict's comparisons by their places; of very many, the first ones.
+/// Shows a conflict's comparisons by position, or only the first few if there are very many.
 fn stm_reply(reply: &stm::Reply) -> String {
     match reply {
         stm::Reply::Conflict { failed, total } if failed.len() > 20 => {
@@ -156,7 +156,7 @@ fn value_text(value: &[u8]) -> String {
     }
 }
 
-/// The output of a command that reads; none if the command is no such one.
+/// The output of a read command; `None` if the command is not a read.
 pub(super) fn query(state: &State, command: &goldenscript::Command) -> Result<Option<String>> {
     let args = parse::Args::new(command, 1);
     let namespace = args.namespace();
@@ -244,7 +244,7 @@ fn lock(state: &State, namespace: &str, name: &str) -> Result<String> {
     Ok(out)
 }
 
-/// The same, of what is about stored objects.
+/// The output of a read command for stored objects.
 fn stored_query(state: &State, command: &goldenscript::Command) -> Result<Option<String>> {
     let args = parse::Args::new(command, 1);
     let namespace = args.namespace();
@@ -285,7 +285,7 @@ fn objects(state: &State, namespace: &str, args: &parse::Args) -> Result<String>
     Ok(out)
 }
 
-/// One variable by its key, or those of a listing.
+/// One variable by its key, or a listing of variables.
 fn variables(
     state: &State,
     namespace: &str,

@@ -1,4 +1,4 @@
-//! What the tests of limits share.
+//! Helpers shared by the tests of limits.
 
 use holdfast_machine::{
     Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, sessions,

@@ -1,5 +1,5 @@
-//! The data directory: one user at a time, an identity that cannot be mistaken, and no database
-//! that is silently begun anew.
+//! Tests the data directory: it has one process at a time and an unmistakable identity, and no database is silently
+//! recreated.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -75,7 +75,7 @@ fn a_copy_is_refused_unless_the_operator_says_that_it_was_moved() {
     open(&temp.path().join("renamed")).expect("open").check_place(false).expect("the same place");
 }
 
-// N1: a file system may give the inode of a removed directory to the one that is made next.
+// N1: a file system may reuse the inode of a removed directory for the next one.
 #[test]
 fn a_copy_in_the_place_of_its_removed_original_is_refused() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -102,7 +102,7 @@ const RELEASED: &str = "holdfast identity 1\nborn 1797613775251137518\n\
     cluster 01a28a2169a570e78d408de3d86a07a6\ndevice 65024\nincarnation 823081186941303039\n\
     inode 10012090\nnode 1\ncrc 0ff5e848\n";
 
-// N1: devices are numbered in the order in which they are found, or at each mount.
+// N1: devices are numbered in the order in which they are detected, or at each mount.
 #[test]
 fn a_released_directory_opens_also_under_another_device_number() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -125,7 +125,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
     fs::write(&file, with_checksum(&rebooted)).expect("write");
     let dir = open(temp.path()).expect("open");
     dir.check_place(false).expect("the same directory");
-    // Commit ea948bb compares the device, too, and can still be started again.
+    // Commit ea948bb also compares the device, and must still be able to start.
     let written = fs::read_to_string(&file).expect("read");
     let here = here.replace("device 65024", &format!("device {}", metadata.dev()));
     for line in here.lines().filter(|line| !line.starts_with("crc")) {
@@ -133,7 +133,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
     }
 }
 
-// N1: from a backup into the same directory, by a tool that makes new files.
+// N1: a tool that creates new files restores a backup into the same directory.
 #[test]
 fn files_that_were_put_back_in_place_are_refused() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -162,7 +162,7 @@ fn files_that_were_put_back_in_place_are_refused() {
     drop(dir);
     open(&path).expect("open").check_place(false).expect("from now on it is here");
 
-    // Written over, IDENTITY keeps its place; but LIFE is another file after each start.
+    // IDENTITY keeps its place when it is overwritten, but LIFE is a new file after each start.
     copy(&backup, &path, &["LIFE"]);
     for _ in 0..2 {
         let dir = open(&path).expect("open");
@@ -190,7 +190,7 @@ fn a_node_without_identity_is_not_begun_anew() {
         assert!(error.help().contains("join a new one"), "{}", error.help());
     }
     drop(dir);
-    // Also where CURRENT says that there is no log, or is gone.
+    // The same holds if CURRENT says that there is no log, or is missing.
     drop(open(&temp.path().join("new")).expect("open"));
     fs::copy(temp.path().join("new/CURRENT"), temp.path().join("CURRENT")).expect("copy");
     let error = open(temp.path()).expect("open").check_place(false).expect_err("refused");

@@ -1,5 +1,5 @@
-//! The raft log on disk: what is read back, after restarts, at the sizes where rows are cut, and
-//! how many syncs it costs.
+//! Tests the Raft log on disk: reading back across restarts and at the sizes where rows are split, and the number of
+//! syncs.
 
 use std::io;
 use std::path::Path;
@@ -27,7 +27,7 @@ fn read_all(log: &LogStore) -> Vec<(u64, Bytes)> {
     log.read(0..u64::MAX, u64::MAX).expect("read")
 }
 
-/// Regression: the bytes were counted from the start of the process, so restarts let the log outgrow its limit.
+/// Regression test: bytes were counted from the start of the process, so restarts let the log outgrow its limit.
 // G9
 #[test]
 fn the_bytes_of_entries_are_known_across_files_and_restarts() {
@@ -148,7 +148,7 @@ fn many_appends_share_a_sync() {
         answers.recv_timeout(SOON).expect("an answer").expect("success");
     }
     let syncs = log.syncs() - before;
-    // The first one or two may go alone; the rest waits for them, together.
+    // The first one or two may be synced alone. The rest wait for them and are synced together.
     assert!((1..=16).contains(&syncs), "{syncs} syncs for 256 appends");
 }
 
@@ -186,7 +186,7 @@ fn entries_of_every_critical_size_survive_a_restart() {
     wait(|done| log.append(written.clone(), done)).expect("append");
     assert!(read_all(&log) == written, "from memory");
     drop(log);
-    // The last entry fills what is read into memory at the start; the others come from disk.
+    // The last entry fills the memory that is preloaded at startup, so the others are read from disk.
     let (log, _) = open(temp.path());
     assert!(read_all(&log) == written, "after a restart");
 }

@@ -1,4 +1,4 @@
-//! The store on a real disk, in one executable.
+//! Tests of the store on a real disk, in one executable.
 
 mod boots;
 mod dir;

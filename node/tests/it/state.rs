@@ -1,5 +1,5 @@
-//! The state on disk: checkpoints of rows and bodies, what they cost, how long bodies stay, and
-//! installing a snapshot, with the leftovers of crashes between its steps.
+//! Tests the state on disk: checkpoints of rows and bodies, their cost, how long bodies are kept, and installing a
+//! snapshot with crashes between its steps.
 
 use std::fs;
 use std::io;
@@ -23,7 +23,7 @@ fn header(index: u64) -> Row {
     (Arc::from([0_u8]), Arc::from(index.to_be_bytes()))
 }
 
-/// A write of a row that may have been there.
+/// A write of a row that may already exist.
 fn put(key: Arc<[u8]>, value: Arc<[u8]>) -> RowChange {
     RowChange { key, value: Some(value), is_new: false }
 }
@@ -143,7 +143,7 @@ fn goes(number: u64) -> BodyChange {
     (body(number).0, None)
 }
 
-/// Writes bodies, and publishes the state that names them.
+/// Writes bodies, and publishes the state that refers to them.
 fn write_bodies(state: &StateStore, bodies: Vec<BodyChange>, index: u64) {
     state.write(vec![], bodies, header(index), index).expect("write");
     state.pins().publish(index);
@@ -154,7 +154,7 @@ fn assert_readable(state: &StateStore, number: u64) {
     assert!(state.body(&hash).expect("it is there") == bytes, "body {number}");
 }
 
-/// Whether a body is there for whoever opens the directory after a crash at this moment.
+/// Whether a body would exist if the directory were reopened after a crash now.
 fn survives_a_crash(path: &Path, number: u64) -> bool {
     let copy = tempfile::tempdir().expect("a directory");
     copy_dir(path, copy.path());
@@ -162,7 +162,7 @@ fn survives_a_crash(path: &Path, number: u64) -> bool {
     state.body(&body(number).0).is_ok()
 }
 
-/// Waits until a body is gone that nobody names. Looking for it is a fault, so that this ends a test.
+/// Waits until an unreferenced body has been removed.
 fn wait_until_gone(state: &StateStore, number: u64) {
     let started = std::time::Instant::now();
     while state.body(&body(number).0).is_ok() {
@@ -180,7 +180,7 @@ fn bodies_come_and_go_with_their_checkpoint_and_are_read_before_and_after_it() {
     assert_readable(&state, 1);
     wait(|done| state.sync(done)).expect("sync");
     assert_readable(&state, 2);
-    // In one checkpoint: gone and back, come and gone.
+    // Within one checkpoint, one body is removed and added again, and another is added and removed.
     write_bodies(&state, vec![goes(1), comes(3)], 2);
     write_bodies(&state, vec![comes(1), goes(3), goes(2)], 3);
     drop(state);
@@ -200,7 +200,7 @@ fn a_body_that_a_pinned_state_names_stays_until_the_pin_goes() {
     let (state, _) = open(temp.path());
     write_bodies(&state, vec![comes(1), comes(2)], 1);
     wait(|done| state.sync(done)).expect("sync");
-    // The second one comes and goes between two checkpoints.
+    // The second body is added and removed between two checkpoints.
     write_bodies(&state, vec![comes(3)], 2);
     let pin = state.pins().pin(2);
     write_bodies(&state, vec![goes(1), goes(3)], 3);
@@ -208,11 +208,11 @@ fn a_body_that_a_pinned_state_names_stays_until_the_pin_goes() {
     for number in [1, 2, 3] {
         assert_readable(&state, number);
     }
-    // A crash now: what nobody names is gone after it, as no pin outlives its process.
+    // A crash now removes the unreferenced bodies, because no pin outlives its process.
     for (number, is_there) in [(1, false), (2, true), (3, false)] {
         assert_eq!(survives_a_crash(temp.path(), number), is_there, "body {number}");
     }
-    // One of them is named again meanwhile.
+    // Meanwhile, one of them is referenced again.
     write_bodies(&state, vec![comes(1)], 4);
     drop(pin);
     wait(|done| state.sync(done)).expect("sync");
@@ -229,7 +229,7 @@ fn a_body_that_is_removed_before_its_state_is_published_stays() {
     write_bodies(&state, vec![comes(1)], 1);
     state.write(vec![], vec![goes(1)], header(2), 2).expect("write");
     wait(|done| state.sync(done)).expect("sync");
-    // Somebody still gets the state before.
+    // A reader can still get the previous state.
     let pin = state.pins().pin(1);
     state.pins().publish(2);
     assert_readable(&state, 1);
@@ -375,27 +375,27 @@ fn a_crash_between_the_steps_of_an_install_leaves_the_old_state_or_the_new() {
     let old = [header(5), row("old", b"row")];
     let new = [&[header(70)], &snapshot(3)[..]].concat();
 
-    // While rows were being written: a directory that CURRENT does not name, whatever is in it.
+    // Crash while writing rows: a directory with arbitrary content that CURRENT does not name.
     let (before, _) = before_and_after();
     fs::create_dir_all(before.path().join("state-2/large")).expect("create");
     fs::write(before.path().join("state-2/db"), b"half").expect("write");
     assert_eq!(open(before.path()).1, old);
     assert_eq!(names(before.path()), ["CURRENT", "LOCK", "state-1"]);
 
-    // All rows are synced, CURRENT is still the old one.
+    // All rows are synced, but CURRENT is still the old one.
     let (before, after) = before_and_after();
     copy_dir(&after.path().join("state-2"), &before.path().join("state-2"));
     assert_eq!(open(before.path()).1, old);
     assert_eq!(names(before.path()), ["CURRENT", "LOCK", "state-1"]);
 
-    // CURRENT was written aside and not renamed.
+    // The new CURRENT was written but not renamed.
     let (before, after) = before_and_after();
     copy_dir(&after.path().join("state-2"), &before.path().join("state-2"));
     fs::copy(after.path().join("CURRENT"), before.path().join("CURRENT.new")).expect("copy");
     assert_eq!(open(before.path()).1, old);
     assert_eq!(names(before.path()), ["CURRENT", "LOCK", "state-1"]);
 
-    // CURRENT is the new one, the old state is not removed yet, or half.
+    // CURRENT is the new one, and the old state is not yet removed, or only partly.
     let (before, after) = before_and_after();
     copy_dir(&before.path().join("state-1"), &after.path().join("state-1"));
     fs::remove_file(after.path().join("state-1/db")).expect("remove");
