@@ -1,14 +1,13 @@
 //! Clients of a simulated cluster. They reach every process over links that are never cut, so that what
 //! a client cannot find out is the cluster's doing.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::{Event, Request, Response, State};
 use tokio::sync::mpsc;
 
-use super::network::Failure;
+use super::links::Failure;
 use super::world::{Process, World};
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::node::Node;

@@ -25,9 +25,16 @@ const RESEND: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(
 /// A connection that has been silent for so long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// The connection broke: what was sent may or may not have arrived.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Broken;
+/// Why a request has no answer.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    /// No process accepted the request.
+    #[error("connection refused")]
+    Refused,
+    /// The request may or may not have been handled.
+    #[error("connection lost")]
+    Lost,
+}
 
 /// All links, by sender and receiver. Clients are node 0.
 pub(super) struct Links {
@@ -90,7 +97,7 @@ impl Links {
     }
 
     /// Takes what a message takes that was sent at this time; fails if it never arrives.
-    pub(super) async fn cross(&self, from: u64, to: u64, sent: Duration) -> Result<(), Broken> {
+    pub(super) async fn cross(&self, from: u64, to: u64, sent: Duration) -> Result<(), Failure> {
         let arrives = sent + self.round_trip(from, to) / 2 + self.delay(from, to);
         runtime::sleep(arrives.saturating_sub(runtime::since_start())).await;
         let given_up = runtime::now() + SILENCE_MAX;
@@ -99,7 +106,7 @@ impl Links {
             if !self.is_cut(from, to) {
                 return Ok(());
             }
-            runtime::until(given_up, healed).await.ok_or(Broken)?;
+            runtime::until(given_up, healed).await.ok_or(Failure::Lost)?;
             let again = locked(&self.inner).random.random_range(RESEND);
             runtime::sleep(again).await;
         }

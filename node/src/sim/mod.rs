@@ -29,7 +29,6 @@ pub use disks::Disk;
 pub use holdfast_machine::plant::{self, Plant};
 pub use world::{Away, Lead, World};
 
-use std::future::Future;
 use std::time::Duration;
 
 use openraft::AsyncRuntime as _;

@@ -4,22 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::addresses::Listener;
+use super::links::Failure;
 use super::world::{Process, World};
 use crate::runtime;
 
 /// How long a caller waits at an address that no machine has.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-
-/// Why a request has no answer.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-pub(crate) enum Failure {
-    /// No process accepted the request.
-    #[error("connection refused")]
-    Refused,
-    /// The request may or may not have been handled.
-    #[error("connection lost")]
-    Lost,
-}
 
 impl World {
     /// Finds the machine at an endpoint. If there is none, this fails only after a timeout.
@@ -69,6 +59,6 @@ impl World {
         let crossed = self.links.cross(from, to, sent).await;
         let how = if crossed.is_ok() { "" } else { " is lost" };
         self.note(format_args!("n{from} to n{to}: {kind}{how}"));
-        crossed.map_err(|_| Failure::Lost)
+        crossed
     }
 }

@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
-use super::network::Failure;
+use super::links::Failure;
 use super::stubs::Security;
 use super::world::{Process, World};
 use crate::raft::roster::distances::DIAL_TRIPS;

@@ -74,12 +74,7 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
                 Err(refusal) => goes_on_after(&refusal),
             }
         }
-        65..75 => {
-            let Some((changesource, token)) = holder.held.pop_first() else { return Some(()) };
-            let command =
-                changesources::Command::Release { namespace: namespace(), changesource, token };
-            client.write(Command::ChangeSources(command)).await?.ok().map(drop)
-        }
+        65..75 => release(client, holder).await,
         75..90 => {
             let Some((changesource, token)) = holder.held.first_key_value() else {
                 return Some(());
@@ -101,6 +96,9 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
         90..95 => {
             // Silent for longer than the lease lasts, and then as if nothing had been.
             sim::sleep(ttl.mul_f64(client.random.random_range(0.9..2.0))).await;
+            if client.random.random_bool(0.5) {
+                release(client, holder).await?;
+            }
             keep_alive(client, lease).await
         }
         95..98 => {
@@ -115,6 +113,14 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
             Some(())
         }
     }
+}
+
+/// Releases one claim, which may already have passed to another holder.
+async fn release(client: &mut Client, holder: &mut Holder) -> Option<()> {
+    let Some((changesource, token)) = holder.held.pop_first() else { return Some(()) };
+    let namespace = NAMESPACE.to_owned();
+    let command = changesources::Command::Release { namespace, changesource, token };
+    client.write(Command::ChangeSources(command)).await?.ok().map(drop)
 }
 
 pub(super) async fn keep_alive(client: &mut Client, lease: u64) -> Option<()> {

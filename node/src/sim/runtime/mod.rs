@@ -13,7 +13,6 @@ mod clock;
 mod host;
 pub(crate) mod watch;
 
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
