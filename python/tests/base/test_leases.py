@@ -135,7 +135,7 @@ _HOLDER = """
     source = client.changesources.find_id("repo")
     lease.claim(source)
     print("holds", flush=True)
-    for queue in sys.stdin:
+    for line in sys.stdin:
         print(lease.is_live, lease.wait_lost(0), flush=True)
 """
 

@@ -105,7 +105,7 @@ class Home:
 
 
 @pytest.fixture
-def answered(tmp_path):
+def home(tmp_path):
     return Home(tmp_path, cores=STEPS)
 
 
