@@ -32,6 +32,12 @@ def is_secured() -> bool:
 
 
 @pytest.fixture
+def object_id(client) -> int:
+    """A new object without values."""
+    return client.state.get_object_id("a", "A")
+
+
+@pytest.fixture
 def pair(is_secured: bool, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
     """A connection whose peer is the test. Probes are off, so nothing unexpected arrives."""
     monkeypatch.setattr(http2, "PROBE_SECONDS", 3600.0)

@@ -35,6 +35,12 @@ def run(cluster, namespace):
     return run
 
 
+async def cancel(future):
+    future.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await future
+
+
 def test_operations_are_awaited(run):
     async def check(client):
         object_id = await client.state.get_object_id("a", "A")
@@ -98,12 +104,10 @@ def test_cancelled_write_is_given_up(hidden_cluster, namespace):
         async with aio.Client(hidden_cluster.endpoints, namespace=namespace) as client:
             object_id = await client.state.get_object_id("a", "A")
             await client.state.set(object_id, "key", b"0")
-            for proxy in hidden_cluster.proxies:
-                proxy.up = Flow.HOLD
+            hidden_cluster.proxies.flow(up=Flow.HOLD)
             with pytest.raises(asyncio.TimeoutError):
                 await asyncio.wait_for(client.state.set(object_id, "key", b"1"), 0.2)
-            for proxy in hidden_cluster.proxies:
-                proxy.up = Flow.PASS
+            hidden_cluster.proxies.flow(up=Flow.PASS)
             assert (await client.state.set(object_id, "key", b"2")).written
             assert (await client.state.get(object_id, "key")).value == b"2"
 
@@ -119,9 +123,7 @@ def test_cancelled_call_loses_nothing_that_has_arrived(run):
             # The response arrives while the event loop is not running.
             task.start(client.state._core.set(object_id, "key", b"1")).result(HANG)
             wait_until(lambda: watch._core._received, "a change arrives")
-            waiting.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await waiting
+            await cancel(waiting)
             assert (await asyncio.wait_for(watch.next(), HANG)).event.value == b"1"
 
         source = await client.changesources.find_id("repo")
@@ -133,9 +135,7 @@ def test_cancelled_call_loses_nothing_that_has_arrived(run):
                 return task.start(client.changesources._core.get(source)).result(HANG).claimant
 
             wait_until(claimant, "it is claimed")
-            claiming.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await claiming
+            await cancel(claiming)
             wait_until(lambda: claimant() is None, "it is released")
 
     run(check)
@@ -201,9 +201,7 @@ def test_cancelled_wait_leaves_the_queue(run):
         waiting = asyncio.ensure_future(other.await_claim(source))
         while await ahead_of_third() == 0:
             await asyncio.sleep(0.01)
-        waiting.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await waiting
+        await cancel(waiting)
         # The caller leaves the queue in the background, but before any later call.
         await owner.release(fence)
         while (await client.changesources.get(source)).claimant is not None:
@@ -259,9 +257,7 @@ def test_cancelled_task_leaks_no_grant(run):
         acquiring = asyncio.ensure_future(lock.acquire())
         await asyncio.sleep(0)
         wait_until(lock.locked, "it is granted")  # the event loop does not run meanwhile
-        acquiring.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await acquiring
+        await cancel(acquiring)
 
         async def cancelled_as_it_leaves():
             async with await client.locks.hold("job", ttl=NEVER):

@@ -45,8 +45,7 @@ def test_wrong_type_is_named(client, call, said):
         call(client)
 
 
-def test_type_error_of_the_program_stays(client):
-    object_id = client.state.get_object_id("name", "Test")
+def test_type_error_of_the_program_stays(client, object_id):
     with pytest.raises(TypeError, match="has no len"):
         client.state.update(object_id, "absent", len)
 
@@ -58,8 +57,7 @@ def test_deadline_that_no_call_can_meet_is_refused(deadline):
 
 
 @pytest.mark.parametrize("seconds", [math.inf, -1])
-def test_time_that_no_request_can_carry_is_named(client, seconds):
-    object_id = client.state.get_object_id("name", "Test")
+def test_time_that_no_request_can_carry_is_named(client, object_id, seconds):
     with pytest.raises(ValueError, match=f"ttl is {seconds}; it must be a finite number"):
         client.state.create_exclusive(object_id, "k", bytes, ttl=seconds)
 
@@ -91,9 +89,7 @@ def test_transaction_without_time_tries_once(client, timeout):
     assert runs == [1]
 
 
-def test_creation_without_a_wait_asks_once(client):
-    object_id = client.state.get_object_id("name", "Test")
-
+def test_creation_without_a_wait_asks_once(client, object_id):
     def create(_):
         with pytest.raises(NotApplied, match="still creating"):
             client.state.create_exclusive(object_id, "k", lambda _: b"second", wait=0)

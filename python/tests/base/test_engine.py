@@ -38,10 +38,27 @@ from tests.support.scale import (
 )
 
 
-def _set(object_id, name, value, namespace):
+def _set(client, object_id, name, value):
     return state_pb2.SetStateRequest(
-        namespace=namespace, object_id=object_id, name=name, value=value
+        namespace=client.namespace, object_id=object_id, name=name, value=value
     )
+
+
+def _write(client, object_id, name, value, **options):
+    """Starts a write; returns its future."""
+    return client.engine.write(calls.SET_STATE, _set(client, object_id, name, value), **options)
+
+
+def _note_contexts(client):
+    """Returns a list that collects the context of each attempt of the client's writes."""
+    session, contexts = client.engine.runtime.sessions._current, []
+
+    def context(seq, *, is_resent):
+        contexts.append(Session.context(session, seq, is_resent=is_resent))
+        return contexts[-1]
+
+    session.context = context
+    return contexts
 
 
 def _connect_to_all(client):
@@ -129,31 +146,25 @@ def test_silence_does_not_hide_what_happened_before():
 # G5: a write without an answer has an unknown outcome.
 def test_lost_replies_are_an_unknown_outcome(behind, hidden_cluster):
     client, object_id = behind
-    for proxy in hidden_cluster.proxies:
-        proxy.down = Flow.DROP
-    request = _set(object_id, "key", b"1", client.namespace)
+    hidden_cluster.proxies.flow(down=Flow.DROP)
     with pytest.raises(OutcomeUnknown) as unknown:
-        client.engine.write(calls.SET_STATE, request, deadline=1.0).result()
+        _write(client, object_id, "key", b"1", deadline=1.0).result()
     assert "no answer" in str(unknown.value)
     with hidden_cluster.direct_client(namespace=client.namespace) as direct:
         wait_until(lambda: direct.state.get(object_id, "key"), "it was applied")
-    for proxy in hidden_cluster.proxies:
-        proxy.down = Flow.PASS
-        proxy.cut()
+    hidden_cluster.proxies.flow(down=Flow.PASS)
+    hidden_cluster.proxies.cut()
     assert client.state.get(object_id, "key").value == b"1"
 
 
 # G5: so does a write sent before the connection broke, even though no node is reachable.
 def test_broken_connections_are_an_unknown_outcome(behind, hidden_cluster):
     client, object_id = behind
-    for proxy in hidden_cluster.proxies:
-        proxy.down = Flow.DROP
+    hidden_cluster.proxies.flow(down=Flow.DROP)
     carried = sum(proxy.bytes_up for proxy in hidden_cluster.proxies)
-    request = _set(object_id, "key", b"1", client.namespace)
-    writing = client.engine.write(calls.SET_STATE, request, deadline=expiring(1.5))
+    writing = _write(client, object_id, "key", b"1", deadline=expiring(1.5))
     wait_until(lambda: sum(p.bytes_up for p in hidden_cluster.proxies) > carried, "it was sent")
-    for proxy in hidden_cluster.proxies:
-        proxy.refuse()
+    hidden_cluster.proxies.refuse()
     with pytest.raises(OutcomeUnknown, match="Connection refused"):
         writing.result()
 
@@ -162,34 +173,25 @@ def test_broken_connections_are_an_unknown_outcome(behind, hidden_cluster):
 def test_open_write_is_settled_once_under_its_number(behind, hidden_cluster):
     client, object_id = behind
     first = client.state.set(object_id, "count", b"0")
-    for proxy in hidden_cluster.proxies:
-        proxy.down = Flow.DROP
-    request = _set(object_id, "count", b"1", client.namespace)
+    hidden_cluster.proxies.flow(down=Flow.DROP)
+    request = _set(client, object_id, "count", b"1")
     request.if_revision = first.mod_revision
     pending = client.engine.begin(calls.SET_STATE, request).result()
-    session = client.engine.runtime.sessions._current
-    marks = []
-
-    def context(seq, *, is_resent):
-        marks.append(is_resent)
-        return Session.context(session, seq, is_resent=is_resent)
-
-    session.context = context
+    contexts = _note_contexts(client)
     with pytest.raises(OutcomeUnknown):
         pending.send(deadline=0.6, budget=0.2).result()
     assert not pending.is_decided
-    assert marks[0] is False
-    assert all(marks[1:])
+    assert not contexts[0].resent
+    assert all(one.resent for one in contexts[1:])
     # It does not block other writes, which continue in a new session.
     assert client.engine.runtime.sessions._current is None
-    marks.clear()
-    for proxy in hidden_cluster.proxies:
-        proxy.down = Flow.PASS
-        proxy.cut()
+    contexts.clear()
+    hidden_cluster.proxies.flow(down=Flow.PASS)
+    hidden_cluster.proxies.cut()
     # The first attempt applied it. A second application would find a different revision.
     settled = pending.send(deadline=HANG).result()
     assert settled.written
-    assert all(marks)
+    assert all(one.resent for one in contexts)
     assert pending.is_decided
     with pytest.raises(ValueError, match="not sent again"):
         pending.send().result()
@@ -200,10 +202,9 @@ def test_open_write_is_settled_once_under_its_number(behind, hidden_cluster):
 def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"1")
-    for proxy in hidden_cluster.proxies:
-        proxy.refuse()
+    hidden_cluster.proxies.refuse()
     wait_until_disconnected(client)
-    request = _set(object_id, "key", b"2", client.namespace)
+    request = _set(client, object_id, "key", b"2")
     pending = client.engine.begin(calls.SET_STATE, request).result()
     began = time.monotonic()
     with pytest.raises(NotApplied, match="refused"):
@@ -227,8 +228,7 @@ def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behi
             proxy.down = Flow.HOLD
         else:
             proxy.up = Flow.HOLD
-    request = _set(object_id, "key", b"1", client.namespace)
-    writing = client.engine.write(calls.SET_STATE, request, deadline=HANG)
+    writing = _write(client, object_id, "key", b"1", deadline=HANG)
     others = [p for node, p in enumerate(hidden_cluster.proxies) if node != first]
     wait_until(lambda: any(_has_call(client, p) for p in others), "another copy is on its way")
     hidden_cluster.proxies[first].down = Flow.PASS
@@ -250,26 +250,18 @@ def test_late_copy_of_a_write_given_up_changes_nothing(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"before")
     _connect_to_all(client)
-    for proxy in hidden_cluster.proxies:
-        proxy.up = Flow.HOLD
-    request = _set(object_id, "key", b"late", client.namespace)
+    hidden_cluster.proxies.flow(up=Flow.HOLD)
     with pytest.raises(OutcomeUnknown):
-        client.engine.write(calls.SET_STATE, request, deadline=0.5).result()
+        _write(client, object_id, "key", b"late", deadline=0.5).result()
     wait_until(lambda: any(proxy.holds_up() for proxy in hidden_cluster.proxies), "a copy is held")
     # The next write, on separate connections, tells the cluster that the previous seq is finished.
     with Client(hidden_cluster.direct, namespace=client.namespace) as other:
-        _share_session(client, other)
+        other.engine.runtime.sessions._current = client.engine.runtime.sessions._current
         assert other.state.set(object_id, "key", b"after").written
-        for proxy in hidden_cluster.proxies:
-            proxy.up = Flow.PASS
+        hidden_cluster.proxies.flow(up=Flow.PASS)
         # Once a later call is answered, every held attempt has got through.
         assert client.state.get(object_id, "key").value == b"after"
         assert other.state.get(object_id, "key").value == b"after"
-
-
-def _share_session(client, other):
-    session = client.engine.runtime.sessions._current
-    other.engine.runtime.sessions._current = session
 
 
 # G4
@@ -277,11 +269,11 @@ def test_write_257_waits_for_the_first_one(behind):
     client, object_id = behind
     client.state.set(object_id, "key", b"0")
     engine = client.engine
-    held = engine.begin(calls.SET_STATE, _set(object_id, "held", b"1", client.namespace)).result()
-    later = [_set(object_id, "k", b"%d" % n, client.namespace) for n in range(UNDECIDED_MAX - 1)]
+    held = engine.begin(calls.SET_STATE, _set(client, object_id, "held", b"1")).result()
+    later = [_set(client, object_id, "k", b"%d" % n) for n in range(UNDECIDED_MAX - 1)]
     for written in [engine.write(calls.SET_STATE, request) for request in later]:
         written.result()
-    waiting = _set(object_id, "k", b"last", client.namespace)
+    waiting = _set(client, object_id, "k", b"last")
     with pytest.raises(NotApplied, match="256 earlier writes"):
         engine.write(calls.SET_STATE, waiting, deadline=0.3).result()
     going = engine.write(calls.SET_STATE, waiting)
@@ -316,10 +308,8 @@ def test_session_idle_has_bounds(cluster):
 
 def test_cancelled_call_is_given_up(behind, hidden_cluster):
     client, object_id = behind
-    for proxy in hidden_cluster.proxies:
-        proxy.up = Flow.HOLD
-    request = _set(object_id, "key", b"1", client.namespace)
-    writing = client.engine.write(calls.SET_STATE, request)
+    hidden_cluster.proxies.flow(up=Flow.HOLD)
+    writing = _write(client, object_id, "key", b"1")
     assert writing.cancel()
     with pytest.raises(CancelledError):
         writing.result()
@@ -380,18 +370,6 @@ def test_hanging_leader_costs_little_more_than_the_election(electing_cluster, na
     assert new_took < max(bound(1.0), ready + 0.35)
 
 
-def _note_contexts(client):
-    """Returns a list that collects the context of each attempt of the client's writes."""
-    session, contexts = client.engine.runtime.sessions._current, []
-
-    def context(seq, *, is_resent):
-        contexts.append(Session.context(session, seq, is_resent=is_resent))
-        return contexts[-1]
-
-    session.context = context
-    return contexts
-
-
 # G3, G4
 @pytest.mark.usefixtures("no_probes")
 def test_early_copy_has_the_same_number_and_is_marked(behind, hidden_cluster, monkeypatch):
@@ -400,13 +378,10 @@ def test_early_copy_has_the_same_number_and_is_marked(behind, hidden_cluster, mo
     monkeypatch.setattr(hedge, "ATTEMPT_SECONDS", NEVER)
     _connect_to_all(client)
     contexts = _note_contexts(client)
-    for proxy in hidden_cluster.proxies:
-        proxy.up = Flow.HOLD
-    request = _set(object_id, "key", b"1", client.namespace)
-    writing = client.engine.write(calls.SET_STATE, request, deadline=NEVER)
+    hidden_cluster.proxies.flow(up=Flow.HOLD)
+    writing = _write(client, object_id, "key", b"1", deadline=NEVER)
     wait_until(lambda: len(contexts) > 1, "there is a second copy")
-    for proxy in hidden_cluster.proxies:
-        proxy.up = Flow.PASS
+    hidden_cluster.proxies.flow(up=Flow.PASS)
     assert writing.result(HANG).written
     assert [(one.seq, one.resent) for one in contexts[:2]] == [
         (contexts[0].seq, False),
@@ -462,8 +437,7 @@ def test_writes_go_on_when_the_leader_is_killed(electing_cluster, namespace):
 
 
 # B2
-def test_forked_children_go_on_with_sessions_of_their_own(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_forked_children_go_on_with_sessions_of_their_own(client, object_id):
     session = client.engine.runtime.sessions._current.id
     has_ended = threading.Event()
 
@@ -493,9 +467,8 @@ def _write_in_child(client, object_id, session, n):
 
 
 # G4: a session never crosses a fork.
-def test_child_cannot_settle_its_parents_write(client):
-    object_id = client.state.get_object_id("a", "A")
-    request = _set(object_id, "key", b"1", client.namespace)
+def test_child_cannot_settle_its_parents_write(client, object_id):
+    request = _set(client, object_id, "key", b"1")
     pending = client.engine.begin(calls.SET_STATE, request).result()
 
     def check():
@@ -507,11 +480,10 @@ def test_child_cannot_settle_its_parents_write(client):
 
 
 # G5: an unreadable response says nothing about the outcome of a write.
-def test_response_that_cannot_be_read_is_an_unknown_outcome(client, caplog):
-    object_id = client.state.get_object_id("a", "A")
+def test_response_that_cannot_be_read_is_an_unknown_outcome(client, object_id, caplog):
     damaged = SimpleNamespace(FromString=lambda message: SetStateResponse.FromString(message[1:]))
     odd = calls.Call("State", "SetState", state_pb2.SetStateRequest, damaged)
-    request = _set(object_id, "key", b"1", client.namespace)
+    request = _set(client, object_id, "key", b"1")
     with pytest.raises(OutcomeUnknown, match="DecodeError"):
         client.engine.write(odd, request, deadline=expiring(0.5)).result()
     assert "a copy of State.SetState failed" in caplog.text
@@ -591,8 +563,7 @@ def test_program_ends_whatever_is_under_way(cluster):
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "True\n", "")
 
 
-def test_sync_calls_are_quick(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_sync_calls_are_quick(client, object_id):
     client.state.set(object_id, "key", b"1")
     for what, call in {
         "read of a node's own": lambda _: client.state.get(object_id, "key", local=True),

@@ -81,6 +81,17 @@ def call(pair, body=b"", **options):
     return taker, stream
 
 
+def received(pair):
+    """Returns all request data that the peer has read so far."""
+    return b"".join(e.data for e in pair.peer.seen if isinstance(e, DataReceived))
+
+
+def allow_one_stream(pair):
+    pair.peer.h2.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: 1})
+    pair.peer.flush()
+    pair.peer.await_event(SettingsAcknowledged, 2)
+
+
 def test_answer_comes_in_order_and_ends_once(pair):
     taker, stream = call(pair, b"question")
     pair.peer.await_requests(1)
@@ -88,7 +99,7 @@ def test_answer_comes_in_order_and_ends_once(pair):
     assert taker.fault() is None
     assert taker.fields == [(b":status", b"200"), (b"grpc-status", b"0")]
     assert bytes(taker.data) == b"answer"
-    assert b"".join(e.data for e in pair.peer.seen if isinstance(e, DataReceived)) == b"question"
+    assert received(pair) == b"question"
     pair.connection.close("closed")
     pair.peer.await_close()
     assert taker.ends == [None]
@@ -187,9 +198,7 @@ def test_retired_connection_answers_what_is_on_it(pair):
 
 
 def test_streams_wait_for_a_free_one(pair):
-    pair.peer.h2.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: 1})
-    pair.peer.flush()
-    pair.peer.await_event(SettingsAcknowledged, 2)
+    allow_one_stream(pair)
     first, stream = call(pair, b"1")
     (second, second_stream), (third, third_stream) = call(pair, b"2"), call(pair, b"3")
     cancelled, cancelled_stream = call(pair, b"4")
@@ -213,9 +222,7 @@ def test_streams_wait_for_a_free_one(pair):
 
 # G5
 def test_streams_that_wait_were_never_looked_at(pair):
-    pair.peer.h2.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: 1})
-    pair.peer.flush()
-    pair.peer.await_event(SettingsAcknowledged, 2)
+    allow_one_stream(pair)
     (sent, _), (waiting, _) = call(pair), call(pair)
     pair.peer.await_requests(1)
     pair.peer.close()
@@ -226,9 +233,7 @@ def test_streams_that_wait_were_never_looked_at(pair):
 
 # G5
 def test_goaway_sends_those_elsewhere_that_wait(pair):
-    pair.peer.h2.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: 1})
-    pair.peer.flush()
-    pair.peer.await_event(SettingsAcknowledged, 2)
+    allow_one_stream(pair)
     (sent, _), (waiting, _) = call(pair), call(pair)
     pair.peer.await_requests(1)
     pair.peer.send(GoAwayFrame(0, last_stream_id=2**31 - 1))
@@ -325,24 +330,21 @@ def test_body_waits_for_the_windows_of_the_server(pair):
     taken = Future()
     stream.send(body, is_last=False, taken=lambda: taken.set_result(None))
 
-    def received():
-        return b"".join(e.data for e in pair.peer.seen if isinstance(e, DataReceived))
-
-    wait_until(lambda: pair.peer.read() and len(received()) >= 65_535, "a window is sent")
+    wait_until(lambda: pair.peer.read() and len(received(pair)) >= 65_535, "a window is sent")
     # One more byte of window lets one more byte through.
     pair.peer.h2.increment_flow_control_window(1)
     pair.peer.h2.increment_flow_control_window(1, 1)
     pair.peer.flush()
-    wait_until(lambda: pair.peer.read() and len(received()) >= 65_536, "a byte is sent")
-    assert len(received()) == 65_536
+    wait_until(lambda: pair.peer.read() and len(received(pair)) >= 65_536, "a byte is sent")
+    assert len(received(pair)) == 65_536
     assert not taken.done()
     # Grow the connection's window with an update, then the stream's with a setting.
     pair.peer.h2.increment_flow_control_window(300_000)
     pair.peer.flush()
     pair.peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 300_000})
     pair.peer.flush()
-    wait_until(lambda: pair.peer.read() and len(received()) >= len(body), "all is sent")
-    assert received() == body
+    wait_until(lambda: pair.peer.read() and len(received(pair)) >= len(body), "all is sent")
+    assert received(pair) == body
     taken.result(HANG)
     longest = max(len(e.data) for e in pair.peer.seen if isinstance(e, DataReceived))
     assert longest == 16_384
@@ -361,7 +363,7 @@ def test_slow_socket_gets_all_in_order(pair):
     body = random.Random(1).randbytes(4 << 20)
     taker, _ = call(pair, body)
     pair.peer.await_requests(1)
-    assert b"".join(e.data for e in pair.peer.seen if isinstance(e, DataReceived)) == body
+    assert received(pair) == body
     pair.peer.answer(1)
     assert taker.fault() is None
 

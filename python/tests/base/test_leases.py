@@ -28,6 +28,11 @@ def _hold(client, name, ttl=NEVER, **options):
     return client.hold_lease(name, Instance.random(), ttl, **options)
 
 
+@pytest.fixture
+def source(client):
+    return client.changesources.find_id("repo")
+
+
 # M3, M6
 @pytest.mark.parametrize("has_grace", [False, True])
 def test_lease_is_renewed_for_as_long_as_it_is_held(client, has_grace):
@@ -102,16 +107,14 @@ def test_holder_that_is_cut_off_knows_before_another_owns(hidden_cluster, namesp
             lease.on_lost(lambda _, lost_at=lost_at: lost_at.append(boottime.now()))
             with hidden_cluster.direct_client(namespace=namespace) as other:
                 rival = _hold(other, "two")
-                for proxy in hidden_cluster.proxies:
-                    proxy.down = Flow.HOLD
+                hidden_cluster.proxies.flow(down=Flow.HOLD)
                 fence = rival.await_claim(source)
                 owned_at = boottime.now()
                 assert not lease.is_live
                 assert lease._core.life.until < owned_at
                 wait_until(lambda lost_at=lost_at: lost_at, "the loss was told")
                 margins.append(owned_at - lost_at[0])
-                for proxy in hidden_cluster.proxies:
-                    proxy.down = Flow.PASS  # late replies do not revive the lease
+                hidden_cluster.proxies.flow(down=Flow.PASS)  # late replies do not revive the lease
                 assert lease.wait_lost(0) == Loss.EXPIRED
                 assert rival.release(fence)
                 rival.close()
@@ -169,8 +172,7 @@ class _Holder:
 
 
 # M5: a stopped process that resumes finds its lease lost before it does anything else.
-def test_stopped_process_does_not_believe_in_its_lease(cluster, client, namespace):
-    source = client.changesources.find_id("repo")
+def test_stopped_process_does_not_believe_in_its_lease(cluster, client, namespace, source):
     with (
         _Holder(cluster.endpoints, namespace, "one", lasting(1.0)) as holder,
         _hold(client, "two") as rival,
@@ -183,8 +185,7 @@ def test_stopped_process_does_not_believe_in_its_lease(cluster, client, namespac
 
 
 # M7
-def test_waiting_master_owns_soon_after_a_kill(cluster, client, namespace):
-    source = client.changesources.find_id("repo")
+def test_waiting_master_owns_soon_after_a_kill(cluster, client, namespace, source):
     took = []
     for _ in range(scale(10, 1)):
         with (
@@ -215,8 +216,7 @@ def _wait_until_queued(client, source, holder):
 
 
 # M6
-def test_grace_frees_what_a_killed_holder_had(cluster, client, namespace):
-    source = client.changesources.find_id("repo")
+def test_grace_frees_what_a_killed_holder_had(cluster, client, namespace, source):
     took = []
     for _ in range(scale(10, 1)):
         with (
@@ -246,8 +246,7 @@ def test_lease_with_grace_outlives_broken_connections(hidden_cluster, namespace)
         ends = boottime.now() + scale(10, 1.5) * lasting(2.0)
         while boottime.now() < ends:
             assert lease.wait_lost(0.7) is None
-            for proxy in hidden_cluster.proxies:
-                proxy.cut()
+            hidden_cluster.proxies.cut()
         assert lease.is_live
         lease.close()
 
@@ -291,8 +290,7 @@ def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
         lease = _hold(client, "one", grace=120.0)
         life = lease._core.life
         wait_until(lambda: life._ends[1] is not None, "a node is told")
-        for proxy in hidden_cluster.proxies:
-            proxy.cut()
+        hidden_cluster.proxies.cut()
         wait_until(lambda: life._ends[1] is None, "no node can shrink it")
         assert lease.remaining < 120.0
         lease.close()
@@ -303,8 +301,7 @@ def test_holder_with_grace_stops_when_it_is_cut_off(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", grace=lasting(1.0))
         wait_until_attached(lease._core.life)
-        for proxy in hidden_cluster.proxies:
-            proxy.refuse()
+        hidden_cluster.proxies.refuse()
         began = time.monotonic()
         assert lease.wait_lost(bound(2.0)) == Loss.EXPIRED
         assert time.monotonic() - began < bound(1.0)
@@ -324,8 +321,7 @@ def test_end_of_a_lease_closes_no_connection_of_its_client(client):
 
 
 # C6
-def test_line_is_served_in_order_and_left_when_cancelled(client):
-    source = client.changesources.find_id("repo")
+def test_line_is_served_in_order_and_left_when_cancelled(client, source):
     owner, first, second, third = (_hold(client, name) for name in ("o", "1", "2", "3"))
     fence = owner.claim(source)
     cores = [lease._core.await_claim(source) for lease in (first, second, third)]
@@ -348,8 +344,7 @@ def test_line_is_served_in_order_and_left_when_cancelled(client):
         lease.close()
 
 
-def test_owning_gives_back_in_the_end(client):
-    source = client.changesources.find_id("repo")
+def test_owning_gives_back_in_the_end(client, source):
     with _hold(client, "one") as lease:
         with lease.owning(source) as fence:
             assert client.changesources.get(source).claimant.token == fence.token

@@ -124,12 +124,10 @@ def test_holder_that_is_cut_off_knows_before_the_next_one_holds(hidden_cluster, 
     with hidden_cluster.client(namespace=namespace) as client:
         lock = client.locks.hold("job", ttl=lasting(1.0))
         with hidden_cluster.direct_client(namespace=namespace) as other:
-            for proxy in hidden_cluster.proxies:
-                proxy.down = Flow.HOLD
+            hidden_cluster.proxies.flow(down=Flow.HOLD)
             with other.locks.hold("job"):
                 assert not lock.is_live
-            for proxy in hidden_cluster.proxies:
-                proxy.down = Flow.PASS
+            hidden_cluster.proxies.flow(down=Flow.PASS)
 
 
 def test_cancelled_wait_leaves_the_queue(cluster, namespace):
@@ -154,10 +152,8 @@ def test_lock_with_a_grace_is_free_long_before_its_ttl(hidden_cluster, namespace
     with hidden_cluster.client(namespace=namespace) as client:
         lock = client.locks.hold("job", ttl=NEVER, grace=lasting(1.0))
         wait_until_attached(lock._core.lease.life)
-        for proxy in hidden_cluster.proxies:
-            proxy.down = Flow.HOLD
-            proxy.up = Flow.HOLD
-            proxy.cut()
+        hidden_cluster.proxies.flow(up=Flow.HOLD, down=Flow.HOLD)
+        hidden_cluster.proxies.cut()
         other = hidden_cluster.direct_client(namespace=namespace)
         with other, other.locks.hold("job", wait=HANG):
             assert not lock.is_live

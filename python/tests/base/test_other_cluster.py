@@ -125,8 +125,7 @@ def test_client_goes_on_where_its_cluster_was_replaced(place):
 def test_write_that_was_on_its_way_is_unknown(place):
     with place.client(deadline=NEVER) as client:
         object_id = client.state.get_object_id("a", "A")
-        for proxy in place.proxies:
-            proxy.down = Flow.DROP
+        place.proxies.flow(down=Flow.DROP)
         carried = sum(proxy.bytes_up for proxy in place.proxies)
         request = state_pb2.SetStateRequest(
             namespace=place.namespace, object_id=object_id, name="key", value=b"1"
@@ -146,8 +145,7 @@ def test_write_that_never_was_sent_is_carried_out_in_the_new_cluster(place):
     with place.client(deadline=HANG) as client:
         client.state.get_object_id("a", "A")
         session = client.engine.runtime.sessions._current
-        for proxy in place.proxies:
-            proxy.refuse()
+        place.proxies.refuse()
         wait_until_disconnected(client)
         request = state_pb2.GetObjectIdRequest(
             namespace=place.namespace, name="late", class_name="A"

@@ -42,8 +42,7 @@ def test_nodes_say_what_they_know(three_nodes):
     client.close()
 
 
-def test_closed_client_begins_anew(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_closed_client_begins_anew(client, object_id):
     session = client.engine.runtime.sessions._current.id
     client.close()
     client.close()
@@ -67,8 +66,7 @@ def test_same_names_give_the_same_object(client):
 
 # S2, S3
 @pytest.mark.parametrize("value", [b"", b"NaN", b'"\\ud800"', b"\x00\xff", b"9" * 300])
-def test_values_come_back_byte_for_byte(client, value):
-    object_id = client.state.get_object_id("a", "A")
+def test_values_come_back_byte_for_byte(client, object_id, value):
     assert client.state.get(object_id, "key") is None
     written = client.state.set(object_id, "key", value)
     assert written.written
@@ -80,8 +78,7 @@ def test_values_come_back_byte_for_byte(client, value):
 
 
 # S3, G9
-def test_longest_value_and_one_more_byte(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_longest_value_and_one_more_byte(client, object_id):
     longest = b"x" * VALUE_BYTES_MAX
     assert client.state.set(object_id, "key", longest).written
     assert client.state.get(object_id, "key").value == longest
@@ -104,8 +101,7 @@ def test_refusals_name_what_is_not_there(client):
 
 
 # S3
-def test_comparison_decides_who_overwrites(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_comparison_decides_who_overwrites(client, object_id):
     first = client.state.set(object_id, "key", b"1", if_revision=0)
     assert first.written
     lost = client.state.set(object_id, "key", b"2", if_revision=0)
@@ -114,8 +110,7 @@ def test_comparison_decides_who_overwrites(client):
 
 
 # S4
-def test_create_runs_only_if_there_is_no_value(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_create_runs_only_if_there_is_no_value(client, object_id):
     made = []
 
     def create():
@@ -140,8 +135,7 @@ def test_create_runs_only_if_there_is_no_value(client):
     assert client.state.get(object_id, "other") is None
 
 
-def test_update_applies_the_last_run_once(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_update_applies_the_last_run_once(client, object_id):
     seen = []
 
     def add_one(old):
@@ -155,8 +149,7 @@ def test_update_applies_the_last_run_once(client):
     assert client.state.get(object_id, "key").value == b"11"
 
 
-def test_the_cluster_adds_and_appends(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_the_cluster_adds_and_appends(client, object_id):
     with ThreadPoolExecutor(8) as callers:
         sums = list(callers.map(lambda _: client.state.add(object_id, "sum"), range(40)))
     assert sorted(sums) == list(range(1, 41))
@@ -190,8 +183,7 @@ def test_listings_are_paged_in_order(client):
 
 
 # S7
-def test_rows_move_to_another_namespace_with_their_ids(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_rows_move_to_another_namespace_with_their_ids(client, object_id):
     client.state.set(object_id, "key", b"\x00NaN")
     client.masters.find_id("m")
     source = client.changesources.find_id("s")

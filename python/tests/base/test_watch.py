@@ -53,8 +53,7 @@ def test_changes_come_in_order(client):
 
 
 # W1
-def test_filters_and_where_to_begin(client):
-    object_id = client.state.get_object_id("a", "A")
+def test_filters_and_where_to_begin(client, object_id):
     written = [client.state.set(object_id, f"key-{n}", b"%d" % n) for n in range(3)]
     client.state.set(object_id, "other", b"x")
     client.masters.find_id("one")
@@ -147,8 +146,7 @@ def test_watch_says_when_no_node_can_be_reached(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
         object_id = client.state.get_object_id("a", "A")
         with client.watch(StateFilter(object_id)) as watch:
-            for proxy in hidden_cluster.proxies:
-                proxy.refuse()
+            hidden_cluster.proxies.refuse()
             with hurried(expiring(0.5), client), pytest.raises(Unavailable, match="refused"):
                 watch.next()
             hidden_cluster.mend()
@@ -162,8 +160,7 @@ def test_watch_of_an_address_that_is_none_says_so():
 
 
 # S5
-def test_exclusive_create_runs_in_one_place_at_a_time(cluster, client):
-    object_id = client.state.get_object_id("a", "A")
+def test_exclusive_create_runs_in_one_place_at_a_time(cluster, client, object_id):
     running, ran, results = threading.Lock(), [], []
 
     def create(creator):
@@ -188,9 +185,7 @@ def test_exclusive_create_runs_in_one_place_at_a_time(cluster, client):
 
 
 # S5
-def test_next_one_creates_when_a_creator_fails(client):
-    object_id = client.state.get_object_id("a", "A")
-
+def test_next_one_creates_when_a_creator_fails(client, object_id):
     def fail(_):
         raise ZeroDivisionError
 
@@ -201,29 +196,21 @@ def test_next_one_creates_when_a_creator_fails(client):
 
 
 # S5: the right is renewed while the callback runs, and another client's plain write wins.
-def test_creator_keeps_its_right_and_is_told_when_it_is_lost(client):
-    object_id = client.state.get_object_id("a", "A")
-
+def test_creator_keeps_its_right_and_is_told_when_it_is_lost(client, object_id):
     def create(creator):
-        wait_until(lambda: creator._life.until > began_until[0] + 0.3, "it is renewed")
+        first_end = creator._life.until
+        wait_until(lambda: creator._life.until > first_end + 0.3, "it is renewed")
         client.state.set(object_id, "key", b"plain")
         wait_until(lambda: not creator.is_live, "it is told", bound(1))
         assert creator._life.loss() == Loss.ENDED
         return b"made"
 
-    began_until = [0.0]
-
-    def note_and_create(creator):
-        began_until[0] = creator._life.until
-        return create(creator)
-
-    created = client.state.create_exclusive(object_id, "key", note_and_create, ttl=lasting(1.0))
+    created = client.state.create_exclusive(object_id, "key", create, ttl=lasting(1.0))
     assert (created.created, created.value) == (False, b"plain")
 
 
 # S5
-def test_whoever_waits_for_a_creator_gives_up_in_time(client, cluster):
-    object_id = client.state.get_object_id("a", "A")
+def test_whoever_waits_for_a_creator_gives_up_in_time(client, object_id, cluster):
     with cluster.client(namespace=client.namespace) as other:
         has_right, may_end = threading.Event(), threading.Event()
 

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.scale import scale
 
+from .lock_bench import running
 from .masters import LEASE, Pair, Repository, Site, git_source, holdfast
 
 # These take minutes. They run at any scale if named on the command line.
@@ -43,9 +44,15 @@ def pair_namespace(request):
 
 
 @pytest.fixture(scope="module")
-def pair_source(tmp_path_factory):
+def repository(tmp_path_factory):
+    """A git repository that the tests of a file share."""
+    return Repository(tmp_path_factory.mktemp("git") / "repository")
+
+
+@pytest.fixture(scope="module")
+def pair_source(repository):
     """The change source of ``pair``, as a line of ``master.cfg``."""
-    return git_source(Repository(tmp_path_factory.mktemp("pair") / "repository"))
+    return git_source(repository)
 
 
 @pytest.fixture(scope="module")
@@ -66,3 +73,16 @@ def pair(_pair):
     _pair.start()
     _pair.wait_poll(0)
     return _pair
+
+
+@pytest.fixture(scope="module")
+def _bench(site, cluster, request):
+    with running(site, cluster, request.path.stem) as bench:
+        yield bench
+
+
+@pytest.fixture
+def bench(_bench):
+    """A master for lock tests, which must leave all locks free."""
+    yield _bench
+    _bench.check()

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG
 
 from .cut import CUT
-from .masters import LEASE
+from .masters import LEASE, reconfigure
 
 IMPORT = "from tests.buildbot import locking\n"
 
@@ -30,10 +29,7 @@ class Bench:
         self.master, self.plugin, self.locks, self._threads = master, plugin, client.locks, threads
 
     def reconfigure(self, count_max=2, **changes):
-        self.master.configure(_config({**self.plugin, **changes}, count_max), IMPORT)
-        self.master.forget_log()
-        self.master.signal(1)
-        self.master.wait_log("configuration update complete")
+        reconfigure(self.master, _config({**self.plugin, **changes}, count_max), IMPORT)
 
     @contextlib.contextmanager
     def cut_off(self):
@@ -56,13 +52,8 @@ class Bench:
     def control(self, action, *path):
         assert self.master.ask(f"await master.data.control({action!r}, {{}}, {path!r})") is None
 
-    def sql(self, query, *values):
-        uri = f"file:{self.master.path / 'state.sqlite'}?mode=ro"
-        with contextlib.closing(sqlite3.connect(uri, HANG, uri=True)) as database:
-            return database.execute(query, values).fetchall()
-
     def builds(self, request, columns="results"):
-        return self.sql(f"SELECT {columns} FROM builds WHERE buildrequestid = ?", request)
+        return self.master.sql(f"SELECT {columns} FROM builds WHERE buildrequestid = ?", request)
 
     def ended(self, request):
         """Waits for the end of a request's first build; returns its result and its state."""

@@ -98,14 +98,14 @@ class Site:
         self._template = path / "template"
         self._installed = path / "installed"
         self._install()
-        run = subprocess.run(
-            [*BUILDBOT, "create-master", "-r", str(self._template)],
-            env=self.env(),
-            capture_output=True,
-            text=True,
-            check=False,
+        self.run("create-master", "-r", str(self._template))
+
+    def run(self, *arguments):
+        """Runs a ``buildbot`` command, which must succeed."""
+        done = subprocess.run(
+            [*BUILDBOT, *arguments], env=self.env(), capture_output=True, text=True, timeout=HANG
         )
-        assert run.returncode == 0, run.stdout + run.stderr
+        assert done.returncode == 0, done.stdout + done.stderr
 
     def env(self):
         """Environment of Buildbot's programs."""
@@ -158,13 +158,18 @@ class Master:
         self.path = path
         self.process = None
 
+    @property
+    def is_running(self):
+        """Whether its process has started and not ended."""
+        return self.process is not None and self.process.poll() is None
+
     def configure(self, config, base=CONFIG):
         """Writes ``master.cfg``."""
         (self.path / "master.cfg").write_text(base + textwrap.dedent(config))
 
     def start(self):
         """Starts it; see :meth:`wait_running`."""
-        assert self.process is None or self.process.poll() is not None
+        assert not self.is_running
         self._log_from = len(self.log())
         self.process = subprocess.Popen(
             [*BUILDBOT, "start", "--nodaemon", str(self.path)],
@@ -253,7 +258,7 @@ class Master:
 
     def begin_to_stop(self):
         """Asks the master to stop cleanly, if it is running; see :meth:`wait_stopped`."""
-        if self.process is not None and self.process.poll() is None:
+        if self.is_running:
             self.signal(signal.SIGCONT)
             self.signal(signal.SIGTERM)
 
@@ -306,12 +311,13 @@ class Master:
 
     def changes(self):
         """The revisions of the changes in its database, in the order they were added."""
-        database = sqlite3.connect(f"file:{self.path / 'state.sqlite'}?mode=ro", HANG, uri=True)
-        try:
-            rows = database.execute("SELECT revision FROM changes ORDER BY changeid").fetchall()
-        finally:
-            database.close()
-        return [row[0] for row in rows]
+        return [row[0] for row in self.sql("SELECT revision FROM changes ORDER BY changeid")]
+
+    def sql(self, query, *values):
+        """Reads rows from its SQLite database."""
+        uri = f"file:{self.path / 'state.sqlite'}?mode=ro"
+        with contextlib.closing(sqlite3.connect(uri, HANG, uri=True)) as database:
+            return database.execute(query, values).fetchall()
 
     def _stamped(self):
         path = self.path / STAMPS
@@ -329,9 +335,9 @@ def git_source(repository, **kwargs):
     )
 
 
-def reconfigure(master, config):
+def reconfigure(master, config, base=CONFIG):
     """Reconfigures a running master, and waits until it has applied the configuration."""
-    master.configure(config)
+    master.configure(config, base)
     master.forget_log()
     master.signal(signal.SIGHUP)
     master.wait_log("configuration update complete")
@@ -351,11 +357,7 @@ class Pair:
 
     def start(self):
         """Starts any stopped master, and waits until both are running."""
-        started = [
-            master.start()
-            for master in self.masters
-            if master.process is None or master.process.poll() is not None
-        ]
+        started = [master.start() for master in self.masters if not master.is_running]
         for master in started:
             master.wait_running()
         return self

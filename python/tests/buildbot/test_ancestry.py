@@ -10,16 +10,13 @@ from twisted.internet import defer
 
 from holdfast.buildbot.ancestry import BYTES_MAX, NEAR, Ancestry
 
-from .masters import Repository
-
 MISSING = "f" * 40
 
 
 @pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    found = Repository(tmp_path_factory.mktemp("ancestry") / "repository")
-    found.commit(999)
-    return found
+def repository(repository):
+    repository.commit(999)
+    return repository
 
 
 def poller(repository):

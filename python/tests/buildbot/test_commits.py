@@ -12,7 +12,7 @@ import pytest
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, report, scale
 
-from .masters import LEASE, Pair, Repository, git_source, holdfast, now
+from .masters import LEASE, Pair, git_source, holdfast, now
 
 COMMITS = scale(300, 12)
 FAULTS = scale(9, 3)
@@ -32,11 +32,6 @@ def count(_key, change):
 await master.mq.startConsuming(count, ('changes', None, 'new'))
 """
 """Makes a master signal itself, because a signal from the test could arrive after the poll."""
-
-
-@pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    return Repository(tmp_path_factory.mktemp("commits") / "repository")
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 
-import pytest
 from buildbot.process.results import CANCELLED, EXCEPTION, RETRY, SUCCESS
 
 from holdfast.buildbot.locks.ticket import GROWTH
@@ -12,20 +11,6 @@ from holdfast.buildbot.locks.ticket import GROWTH
 from .lock_bench import counting, exclusive, running
 from .locking import PATIENCE_S
 from .masters import LEASE
-
-NAMESPACE = "lock-cases"
-
-
-@pytest.fixture(scope="module")
-def _bench(site, cluster):
-    with running(site, cluster, NAMESPACE) as bench:
-        yield bench
-
-
-@pytest.fixture
-def bench(_bench):
-    yield _bench
-    _bench.check()
 
 
 def test_rendered_lock_without_the_plugin_ends_its_build_with_the_reason(site, cluster):
@@ -146,7 +131,7 @@ def test_without_the_cluster_requests_wait_and_a_stopped_step_leaves_no_waiter_b
 def test_lock_that_an_operator_releases_stops_its_build_which_runs_again(bench, cluster):
     request = bench.request("released", locks=[exclusive("released")])
     bench.enters("released")
-    cluster.run("lock", "release", "released", "--namespace", NAMESPACE)
+    cluster.run("lock", "release", "released", "--namespace", bench.plugin["namespace"])
     why = "retry (lost the lock 'released': it was released in the cluster)"
     assert bench.ended(request) == (RETRY, why)
     bench.finish("released")

@@ -20,21 +20,9 @@ from holdfast.buildbot import Holdfast, HoldfastLock
 from holdfast.buildbot.locks import hooks
 from tests.support.checkout import ROOT
 
-from .lock_bench import counting, exclusive, running
+from .lock_bench import counting, exclusive
 
 SITE = {"protocols": {"null": {}}, "multiMaster": True, "buildbotNetUsageData": None}
-
-
-@pytest.fixture(scope="module")
-def _bench(site, cluster):
-    with running(site, cluster, "locks") as bench:
-        yield bench
-
-
-@pytest.fixture
-def bench(_bench):
-    yield _bench
-    _bench.check()
 
 
 def load(services, *, builder=(), step=(), worker=()):
@@ -123,7 +111,7 @@ def test_master_that_is_cut_off_ends_the_command_while_it_still_has_the_lock(ben
         results, state = bench.ended(request)
         assert results == RETRY
         assert "lost the lock 'cut': this master was cut off" in state
-        assert bench.sql("SELECT id FROM steps WHERE name = 'clean'") == []
+        assert bench.master.sql("SELECT id FROM steps WHERE name = 'clean'") == []
     with after.result():
         assert bench.queues("cut") == ["next build of shell"]
         bench.control("cancel", "buildrequests", request)

@@ -9,16 +9,11 @@ import pytest
 from tests.support.cluster import wait_until
 from tests.support.scale import bound
 
-from .masters import LEASE, Pair, Repository, git_source, holdfast, now
+from .masters import LEASE, Pair, git_source, holdfast, now
 
 HEARTBEAT = 3.0
 """The masters' heartbeat interval, in seconds. Buildbot's own is 60."""
 SHARED = "uses the same database"
-
-
-@pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    return Repository(tmp_path_factory.mktemp("one-database") / "repository")
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-import subprocess
 
 import pytest
 from buildbot.process.results import RETRY, SUCCESS
@@ -14,7 +13,7 @@ from tests.support.proxy import Proxy
 from tests.support.scale import HANG, bound
 
 from . import servers
-from .masters import BUILDBOT, Pair, Repository, git_source, holdfast, now
+from .masters import Pair, git_source, holdfast, now
 from .scripted import HOLD
 from .steering import (
     BUILDER,
@@ -42,11 +41,6 @@ master.db.sourcestamps.findSourceStampId = fail
 
 
 @pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    return Repository(tmp_path_factory.mktemp("own-database") / "repository")
-
-
-@pytest.fixture(scope="module")
 def server():
     with servers.running(servers.PostgreSQL) as found:
         yield found
@@ -67,8 +61,7 @@ def _both(cluster, site, repository, server, proxy):
     first.changes = lambda: [
         row[0] for row in server.execute("SELECT revision FROM changes ORDER BY changeid", database)
     ]
-    upgrade = [*BUILDBOT, "upgrade-master", str(first.path)]
-    subprocess.run(upgrade, env=site.env(), check=True, capture_output=True, timeout=HANG)
+    site.run("upgrade-master", str(first.path))
     pair = Pair(first, site.master("own-database-b", config))
     yield pair.start()
     pair.stop()
@@ -181,7 +174,7 @@ def containers(cluster, site):
 @pytest.mark.parametrize("away", [0, 3600])
 def test_build_of_a_master_that_returns_under_another_name(containers, away):
     old, new = containers if away == 0 else reversed(containers)
-    if old.process is None or old.process.poll() is not None:
+    if not old.is_running:
         old.start().wait_running()
     (old.path / HOLD).touch()
     request = request_build(old)

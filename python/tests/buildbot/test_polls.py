@@ -14,7 +14,7 @@ from tests.support.scale import HANG as WAIT_MAX
 from tests.support.scale import bound, lasting
 
 from .cut import CUT
-from .masters import Pair, Repository, git_source, holdfast, now, reconfigure
+from .masters import Pair, git_source, holdfast, now, reconfigure
 from .scripted import GIT, HANG, INBOX
 from .steering import (
     BUILDER,
@@ -38,11 +38,6 @@ c['www'] = {{'port': 'tcp:0:interface=127.0.0.1', 'change_hook_dialects': {{'pol
 """
 POLL_LIMIT = lasting(2.0)
 """In seconds; a poll that does not hang takes less."""
-
-
-@pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    return Repository(tmp_path_factory.mktemp("polls") / "repository")
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import socket
-import subprocess
 
 import buildbot
 import pytest
@@ -15,16 +14,9 @@ from buildbot.config.master import MasterConfig
 import holdfast.buildbot
 from holdfast.buildbot import Holdfast
 from tests.support.cluster import wait_until
-from tests.support.scale import HANG, bound
+from tests.support.scale import bound
 
-from .masters import (
-    BUILDBOT,
-    Pair,
-    Repository,
-    git_source,
-    now,
-    reconfigure,
-)
+from .masters import Pair, Repository, git_source, now, reconfigure
 from .masters import holdfast as plugin
 
 
@@ -122,25 +114,13 @@ def deaf():
         yield listener
 
 
-def run_buildbot(site, *args):
-    return subprocess.run(
-        [*BUILDBOT, *args],
-        env=site.env(),
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=HANG,
-    )
-
-
 # B2: commands that only read the configuration do not connect.
 @pytest.mark.parametrize("command", ["checkconfig", "upgrade-master"])
 def test_connects_to_nothing(site, repository, deaf, command):
     port = deaf.getsockname()[1]
     line = f"c['services'].append(util.Holdfast('127.0.0.1:{port}'))\n"
     master = site.master(f"looked-at-{command}", line + git_source(repository))
-    done = run_buildbot(site, command, str(master.path))
-    assert done.returncode == 0, done.stdout + done.stderr
+    site.run(command, str(master.path))
     with pytest.raises(BlockingIOError):
         deaf.accept()
     assert not list(master.path.glob("holdfast*"))

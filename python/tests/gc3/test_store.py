@@ -19,6 +19,7 @@ from holdfast.gc3.failures import explain
 from holdfast.persistence import BadUri, UnloadableObject, UntrustedObject
 from tests.gc3.tasks import Echo, Job, collection, nested
 from tests.support.cluster import wait_until
+from tests.support.fork import start_for_result
 from tests.support.scale import scale
 
 
@@ -233,19 +234,13 @@ def test_used_store_can_be_pickled(store):
 # P1 P4
 def test_ids_over_a_fork(store):
     mine = [store.save(Job("before"))]
-    reading, writing = os.pipe()
-    child = os.fork()
-    if child == 0:
-        try:
-            theirs = [store.save(Job(str(nth))) for nth in range(100)]
-            os.write(writing, "\n".join([*theirs, store.load(mine[0]).command]).encode())
-        finally:
-            os._exit(0)
-    os.close(writing)
-    mine += [store.save(Job(str(nth))) for nth in range(100)]
-    with open(reading) as answer:
-        *theirs, command = answer.read().split("\n")
-    os.waitpid(child, 0)
+
+    def save():
+        return [store.save(Job(str(nth))) for nth in range(100)]
+
+    result = start_for_result(lambda: [save(), store.load(mine[0]).command])
+    mine += save()
+    theirs, command = result()
     assert (command, len(theirs)) == ("before", 100)
     assert store.list() == sorted({*mine, *theirs})
     assert len(store.list()) == 201

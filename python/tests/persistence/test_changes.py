@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-
 import pytest
 
 from holdfast import Applied
@@ -40,11 +38,16 @@ def test_change_of_a_plain_object_is_saved_with_the_whole(open_store, change):
     assert len(found) == 1 if change == "children" else found == new[change]
 
 
-# Otherwise a program that loaded a collection would revert what others have saved since.
-def test_part_that_was_loaded_and_not_changed_is_not_saved_again(open_store):
-    id_ = open_store().save(Job("root", Job("part")))
+# P3: otherwise a program that has a collection would revert what others have saved since.
+@pytest.mark.parametrize("is_loaded", [False, True])
+def test_part_that_was_not_changed_is_not_saved_again(open_store, is_loaded):
     store, other = open_store(), open_store()
-    root, theirs = store.load(id_), other.load(id_).children[0]
+    root = Job("root", Job("part"))
+    id_ = store.save(root)
+    if is_loaded:
+        store = open_store()
+        root = store.load(id_)
+    theirs = other.load(root.children[0].persistent_id)
     theirs.command = "theirs"
     other.save(theirs)
     root.command = "changed"
@@ -54,6 +57,9 @@ def test_part_that_was_loaded_and_not_changed_is_not_saved_again(open_store):
     root.children[0].changed = True
     store.save(root)
     assert open_store().load(id_).children[0].command == "part"
+    root.children[0].command, root.children[0].changed = "mine", True
+    store.save(root)
+    assert open_store().load(id_).children[0].command == "mine"
 
 
 # A saved object and one loaded under the same id are two distinct objects.
@@ -130,7 +136,7 @@ def test_failed_save_leaves_the_flags(open_store):
     assert (flagged.changed, clean.changed) == (True, False)
 
 
-def test_object_knows_its_id_when_it_gets_its_state(open_store):
+def test_object_knows_its_id_when_it_gets_its_state(open_store, monkeypatch):
     id_ = open_store().save(classes.Named(x=1))
     state = []
 
@@ -139,10 +145,8 @@ def test_object_knows_its_id_when_it_gets_its_state(open_store):
             state.append(dict(given))
             self.__dict__.update(given)
 
-    with contextlib.ExitStack() as stack:
-        patched = stack.enter_context(pytest.MonkeyPatch.context())
-        patched.setattr(classes, "Named", Named)
-        open_store().load(id_)
+    monkeypatch.setattr(classes, "Named", Named)
+    open_store().load(id_)
     assert state[0]["persistent_id"] == id_
 
 

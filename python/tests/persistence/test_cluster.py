@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import json
 import os
 import threading
 import time
@@ -425,28 +423,6 @@ def test_saves_go_on_when_the_leader_dies(faulty_cluster, namespace):
     for id_, body in bodies.items():
         found = store.load(id_)
         assert (found.body == body, len(found.children)) == (True, 9)
-
-
-# P1 P4 G4
-def test_ids_over_a_fork(open_cluster):
-    store = open_cluster()
-    count = scale(300, 50)
-    mine = [store.save(Job("before"))]
-    reading, writing = os.pipe()
-    child = os.fork()
-    if child == 0:
-        with contextlib.suppress(BaseException):
-            theirs = [store.save(Job(str(nth))) for nth in range(count)]
-            os.write(writing, json.dumps([theirs, store.load(mine[0]).command]).encode())
-        os._exit(0)
-    os.close(writing)
-    mine += [store.save(Job(str(nth))) for nth in range(count)]
-    with open(reading, "rb") as answer:
-        theirs, command = json.loads(answer.read())
-    os.waitpid(child, 0)
-    assert command == "before"
-    assert len({*mine, *theirs}) == 2 * count + 1
-    assert store.list() == sorted([*mine, *theirs])
 
 
 # P1 P2: the command line reads and writes the same objects.

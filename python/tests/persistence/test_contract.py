@@ -21,6 +21,7 @@ from holdfast.persistence.record import BODY_BYTES_MAX
 from tests.persistence import classes
 from tests.persistence.classes import Job
 from tests.support.cluster import wait_until
+from tests.support.fork import start_for_result
 from tests.support.scale import scale
 
 LOWEST = "1000000000000000"
@@ -183,25 +184,6 @@ def test_missing_child_is_a_load_error_that_names_both(open_store):
     store.remove(child.persistent_id)
     with pytest.raises(LoadError, match=f"{child.persistent_id}, which {id_} refers to"):
         open_store().load(id_)
-
-
-# P3
-def test_children_that_have_not_changed_are_not_saved_again(open_store):
-    store = open_store()
-    child = Job("one")
-    root = Job("root", child)
-    id_ = store.save(root)
-    # Another store changes the child.
-    other = open_store()
-    theirs = other.load(child.persistent_id)
-    theirs.command = "theirs"
-    other.save(theirs)
-    root.command = "changed"
-    store.save(root)
-    assert open_store().load(id_).children[0].command == "theirs"
-    child.command, child.changed = "mine", True
-    store.save(root)
-    assert open_store().load(id_).children[0].command == "mine"
 
 
 # P3: an id assigned by another store means nothing in this store.
@@ -370,6 +352,25 @@ def test_ids_of_stores_that_save_together_differ(open_store):
     for thread in threads:
         thread.join()
     assert len(set(found)) == 4 * per_thread
+
+
+# P1 P4 G4: a forked child never uses the ids that its parent has reserved.
+def test_ids_over_a_fork(open_store):
+    store = open_store()
+    ids = [store.save(Job("before"))]
+    count = scale(300, 50)
+
+    def save():
+        return [store.save(Job(str(nth))) for nth in range(count)]
+
+    children = [start_for_result(lambda: [save(), store.load(ids[0]).command]) for _ in range(3)]
+    ids += save()
+    for result in children:
+        theirs, command = result()
+        assert command == "before"
+        ids += theirs
+    assert len(set(ids)) == 4 * count + 1
+    assert store.list() == sorted(ids)
 
 
 # P3: a load never shows a part of a save.

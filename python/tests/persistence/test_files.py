@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import fcntl
-import json
 import os
 import shutil
 import threading
@@ -17,6 +16,7 @@ from holdfast.persistence.files.directory import Directory
 from holdfast.persistence.ids import HIGHEST, LOWEST
 from holdfast.persistence.record import Record
 from tests.persistence.classes import Job
+from tests.support.fork import start_for_result
 from tests.support.scale import HANG, scale
 
 
@@ -187,23 +187,6 @@ def test_damage_of_the_next_id_is_told_and_its_loss_made_good(directory):
         assert next_id.lease(locked, 1, 0).start == LOWEST + 100
 
 
-# P4 P1: a forked child never uses the ids that its parent has reserved.
-def test_ids_over_a_fork(tmp_path):
-    store = FilesystemStore(tmp_path / "store")
-    store.save(Job("parent"))
-    per_process = scale(200, 20)
-
-    def save():
-        return [store.save(Object("Job")) for _ in range(per_process)]
-
-    children = [forked(tmp_path / str(nth), save) for nth in range(3)]
-    ids = save()
-    for path, pid in children:
-        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
-        ids += json.loads(path.read_text())
-    assert len(set(ids)) == 4 * per_process
-
-
 # Many writers at once: none fails, nothing is lost.
 def test_many_writing_processes(tmp_path):
     per_process = scale(50, 5)
@@ -212,11 +195,8 @@ def test_many_writing_processes(tmp_path):
         store = FilesystemStore(tmp_path / "store")
         return [store.save(Job("root", Job("child"))) for _ in range(per_process)]
 
-    children = [forked(tmp_path / str(nth), save) for nth in range(scale(32, 8))]
-    ids = []
-    for path, pid in children:
-        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
-        ids += json.loads(path.read_text())
+    children = [start_for_result(save) for _ in range(scale(32, 8))]
+    ids = [id_ for result in children for id_ in result()]
     store = FilesystemStore(tmp_path / "store")
     assert len(set(ids)) == len(children) * per_process
     assert len(store.list()) == 2 * len(ids)
@@ -232,15 +212,3 @@ def test_readers_wait_for_who_changes_something(directory):
     with directory.reading():
         fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
     os.close(lock)
-
-
-def forked(path, work):
-    """Forks a process that writes its result to a file."""
-    pid = os.fork()
-    if pid == 0:
-        try:
-            path.write_text(json.dumps(work()))
-        except BaseException:
-            os._exit(1)
-        os._exit(0)
-    return path, pid

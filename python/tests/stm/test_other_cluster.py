@@ -102,8 +102,7 @@ def test_uncertain_commit_is_settled_by_the_new_cluster(place: Place) -> None:
         copy.set(2)
         Store(other).prepare(Plan().put("blind", Content.of(1))).commit()
         blind = Store(other).prepare(Plan().put("blind", Content.of(2)))
-        for proxy in place.proxies:
-            proxy.down = Flow.DROP
+        place.proxies.flow(down=Flow.DROP)
         with hurried(expiring(2.0), client, other):
             for committing in (begin(copy.commit), begin(blind.commit)):
                 with pytest.raises(CommitUncertain):

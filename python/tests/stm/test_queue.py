@@ -11,8 +11,8 @@ import pytest
 
 from holdfast.stm import queue
 from holdfast.stm.queue import Queue, Touch, Turn
-from tests.stm.workers import in_child
 from tests.support.cluster import wait_until
+from tests.support.fork import start_child
 from tests.support.scale import HANG, bound
 
 READS, WRITES = Touch.READS, Touch.WRITES
@@ -99,7 +99,7 @@ def test_forks_child_begins_with_empty_lines() -> None:
     def take() -> None:
         assert not taken(places.take({b"1": WRITES})).has_waited
 
-    pid = in_child(take)
+    pid = start_child(take)
     places.give_back(turn)
     assert os.waitpid(pid, 0)[1] == 0
 

@@ -10,16 +10,11 @@ from holdfast.stm.key import encode
 from holdfast.stm.queue import Touch
 from holdfast.stm.reading import Reader
 from holdfast.stm.transaction import Run
-
-COMPARING = [level for level in Isolation if level is not Isolation.READ_COMMITTED]
-
-
-def content(number: int) -> Content:
-    return Content.of(number)
+from tests.stm.workers import COMPARING
 
 
 def variable(name: str, mod_revision: int) -> Variable:
-    held = content(1) if mod_revision else None
+    held = Content.of(1) if mod_revision else None
     return Variable(name, min(mod_revision, 1), mod_revision, held)
 
 
@@ -33,7 +28,7 @@ def begun(isolation: Isolation, *reads: Variable) -> Run:
 def run(isolation: Isolation, x: int) -> Run:
     """Has read x and an absent y, writes x and z and deletes y."""
     run = begun(isolation, variable("x", 7), variable("y", 0))
-    run.writes.update({encode("x"): content(x), encode("y"): None, encode("z"): content(3)})
+    run.writes.update({encode("x"): Content.of(x), encode("y"): None, encode("z"): Content.of(3)})
     return run
 
 
@@ -44,21 +39,21 @@ def wire(plan: Plan) -> object:
 @pytest.mark.parametrize("isolation", COMPARING)
 def test_what_was_read_is_compared(isolation: Isolation) -> None:
     expected = Plan().expect(variable("x", 7)).expect(variable("y", 0))
-    expected.put("x", content(2)).put("z", content(3))
+    expected.put("x", Content.of(2)).put("z", Content.of(3))
     assert wire(run(isolation, 2).plan(Writes.ALL)) == wire(expected)
 
 
 def test_read_committed_compares_nothing() -> None:
-    expected = Plan().put("x", content(1)).put("z", content(3)).delete("y")
+    expected = Plan().put("x", Content.of(1)).put("z", Content.of(3)).delete("y")
     found = run(Isolation.READ_COMMITTED, 1)
     assert wire(found.plan(Writes.CHANGED)) == wire(expected)
 
 
 def test_what_has_not_changed_is_written_only_if_all_is() -> None:
-    changed = Plan().expect(variable("x", 7)).expect(variable("y", 0)).put("z", content(3))
+    changed = Plan().expect(variable("x", 7)).expect(variable("y", 0)).put("z", Content.of(3))
     found = run(Isolation.SERIALIZABLE, 1)
     assert wire(found.plan(Writes.CHANGED)) == wire(changed)
-    assert wire(found.plan(Writes.ALL)) == wire(changed.put("x", content(1)))
+    assert wire(found.plan(Writes.ALL)) == wire(changed.put("x", Content.of(1)))
 
 
 def test_only_what_is_asked_for_again_is_compared() -> None:
@@ -84,5 +79,5 @@ def test_only_what_may_never_have_been_so_is_looked_at_again(isolation: Isolatio
     assert not begun(isolation, variable("x", 7)).needs_commit()
     found = begun(isolation, variable("x", 7), variable("y", 8))
     assert found.needs_commit() == (isolation is Isolation.REPEATABLE_READS)
-    found.writes[encode("z")] = content(1)
+    found.writes[encode("z")] = Content.of(1)
     assert found.needs_commit()

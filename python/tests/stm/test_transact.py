@@ -28,11 +28,10 @@ from holdfast.stm.key import encode
 from holdfast.stm.reading import until
 from holdfast.stm.transaction import Interrupt, Run
 from tests.stm.conftest import Stores, begin
-from tests.stm.workers import is_applied
+from tests.stm.workers import COMPARING, increment, is_applied
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, bound, expiring, report, scale
 
-COMPARING = [level for level in Isolation if level is not Isolation.READ_COMMITTED]
 SNAPSHOTS = [Isolation.SERIALIZABLE_SNAPSHOT, Isolation.SERIALIZABLE]
 THREADS = 8
 INCREMENTS = scale(250, 12)
@@ -43,12 +42,6 @@ def put(store: Store, **values: Any) -> None:
     for key, value in values.items():
         plan.put(key, Content.of(value))
     store.prepare(plan).commit()
-
-
-def increment(transaction: Transaction) -> int:
-    count: int = transaction.get("count", 0) + 1
-    transaction.put("count", count)
-    return count
 
 
 def test_function_reads_what_is_there_and_what_it_wrote(store: Store) -> None:

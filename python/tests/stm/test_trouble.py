@@ -24,16 +24,9 @@ from holdfast.stm import BusyRetry, CommitUncertain, Store, Transaction, Writes
 from holdfast.stm.store import BUDGET
 from tests.stm import workers
 from tests.stm.conftest import Stores, begin
-from tests.stm.workers import (
-    ACCOUNTS,
-    commit_certainly,
-    in_child,
-    increment,
-    is_applied,
-    settle,
-    spawn,
-)
+from tests.stm.workers import ACCOUNTS, commit_certainly, increment, is_applied, settle, spawn
 from tests.support.cluster import LATE_ELECTIONS, Cluster, freeze, run_cluster, wait_until
+from tests.support.fork import in_child
 from tests.support.hidden import HiddenCluster
 from tests.support.patience import hurried
 from tests.support.proxy import Flow, Proxy
@@ -300,7 +293,7 @@ def settle_in_child(endpoints: list[str], namespace: str, followers: list[int]) 
 
     for pid in followers:
         os.kill(pid, signal.SIGCONT)
-    assert os.waitpid(in_child(in_vain), 0)[1] == 0
+    assert in_child(in_vain) == 0
     commit_certainly(copy)
     assert copy.version == 2
 
@@ -386,8 +379,7 @@ def test_uncertain_commit_without_its_session_says_to_read_again(
         commit_certainly(copy)
         session = client.engine.runtime.sessions._current
         assert session is not None
-        for proxy in hidden_cluster.proxies:
-            proxy.down = Flow.DROP
+        hidden_cluster.proxies.flow(down=Flow.DROP)
         with (
             hurried(expiring(0.5), client),
             pytest.raises(CommitUncertain, match="commit again to settle it") as open_yet,

@@ -8,7 +8,6 @@ import os
 import random
 import threading
 import time
-import traceback
 from collections.abc import Sequence
 from multiprocessing.synchronize import Event
 from typing import Any, Callable
@@ -23,7 +22,7 @@ from holdfast.stm import (
     Transaction,
     Value,
 )
-from tests.support.fork import end_if_it_hangs
+from tests.support.fork import start_child
 from tests.support.scale import bound
 
 spawn = multiprocessing.get_context("spawn")
@@ -31,7 +30,7 @@ spawn = multiprocessing.get_context("spawn")
 ACCOUNTS = 10
 PACE = 0.04
 """The time between two transfers of each process, in seconds."""
-LEVELS = [level for level in Isolation if level is not Isolation.READ_COMMITTED]
+COMPARING = [level for level in Isolation if level is not Isolation.READ_COMMITTED]
 
 
 def is_applied(apply: Callable[[], Any]) -> bool:
@@ -70,9 +69,11 @@ def commit_certainly(copy: Value) -> int:
             return uncertain
 
 
-def increment(transaction: Transaction) -> None:
-    """Increments a variable."""
-    transaction.put("count", transaction.get("count", 0) + 1)
+def increment(transaction: Transaction) -> int:
+    """Increments a variable; returns its new value."""
+    count: int = transaction.get("count", 0) + 1
+    transaction.put("count", count)
+    return count
 
 
 def move_money(endpoints: Sequence[str], namespace: str, number: int, over: Event) -> int:
@@ -87,10 +88,12 @@ def move_money(endpoints: Sequence[str], namespace: str, number: int, over: Even
         due = time.monotonic() + PACE
         source, target = rng.sample(range(ACCOUNTS), 2)
         changes = {("account", source): -1, ("account", target): 1, ("transfers", number): 1}
-        level = made % (len(LEVELS) + 1)
-        if level < len(LEVELS):
+        level = made % (len(COMPARING) + 1)
+        if level < len(COMPARING):
             transfer = functools.partial(_transfer, changes)
-            moved = is_applied(functools.partial(store.transact, transfer, isolation=LEVELS[level]))
+            moved = is_applied(
+                functools.partial(store.transact, transfer, isolation=COMPARING[level])
+            )
         else:
             moved = is_applied(functools.partial(_transfer_by_copies, store, changes))
         made += moved
@@ -133,8 +136,10 @@ def count_in_children(endpoints: Sequence[str], namespace: str, children: int, r
     threads = [threading.Thread(target=count, args=[n]) for n in range(len(counted))]
     for thread in threads:
         thread.start()
-    pids = [in_child(lambda: [store.transact(increment) for _ in range(rounds)])
-            for _ in range(children)]  # fmt: skip
+    pids = [
+        start_child(lambda: [store.transact(increment) for _ in range(rounds)])
+        for _ in range(children)
+    ]
     failed = [pid for pid in pids if os.waitpid(pid, 0)[1] != 0]
     over.set()
     for thread in threads:
@@ -142,22 +147,3 @@ def count_in_children(endpoints: Sequence[str], namespace: str, children: int, r
     assert not failed, "children failed"
     store.transact(increment)
     return 2 + sum(counted) + children * rounds
-
-
-def in_child(run: Callable[[], Any]) -> int:
-    """Runs a function in a forked child; returns its pid.
-
-    The child's status is 0 unless the function raises or hangs.
-    """
-    pid = os.fork()
-    if pid == 0:
-        end_if_it_hangs()
-        status = 1
-        try:
-            run()
-            status = 0
-        except BaseException:
-            traceback.print_exc()
-        finally:
-            os._exit(status)
-    return pid

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster import Cluster, run_cluster
-from tests.support.proxy import Flow, Proxy
+from tests.support.proxy import Flow, Proxies, Proxy
 
 
 class HiddenCluster(Cluster):
@@ -20,7 +20,7 @@ class HiddenCluster(Cluster):
 
     def __init__(self, directory: Path, ports: list[int], elections: Mapping[str, str]) -> None:
         super().__init__(directory, ports, elections)
-        self.proxies = [Proxy(address, seed=i) for i, address in enumerate(self.direct)]
+        self.proxies = Proxies(Proxy(address, seed=i) for i, address in enumerate(self.direct))
 
     @property
     def endpoints(self) -> list[str]:

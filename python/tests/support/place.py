@@ -15,7 +15,7 @@ import pytest
 from holdfast import Client
 from tests.support.cluster import Cluster, wait_until
 from tests.support.hidden import HiddenCluster
-from tests.support.proxy import Proxy
+from tests.support.proxy import Proxies, Proxy
 
 
 class Place:
@@ -23,7 +23,7 @@ class Place:
 
     def __init__(self, old: HiddenCluster, new: Cluster, namespace: str) -> None:
         self.namespace = namespace
-        self.proxies = [Proxy(address) for address in old.direct]
+        self.proxies = Proxies(Proxy(address) for address in old.direct)
         self.old = old.direct_client(namespace=namespace)
         """A client of the old cluster that bypasses the proxies."""
         self.new = new.client(namespace=namespace)

@@ -227,3 +227,22 @@ class Proxy:
             for sock in (pair.client, pair.server):
                 self._selector.unregister(sock)
                 sock.close()
+
+
+class Proxies(list[Proxy]):
+    """The proxies in front of a cluster, for faults that hit all nodes."""
+
+    def flow(self, *, up: Flow | None = None, down: Flow | None = None) -> None:
+        """Sets the flow in the given directions."""
+        for proxy in self:
+            proxy.up, proxy.down = up or proxy.up, down or proxy.down
+
+    def cut(self) -> None:
+        """Breaks all connections; new ones can be made."""
+        for proxy in self:
+            proxy.cut()
+
+    def refuse(self) -> None:
+        """Breaks all connections and refuses new ones."""
+        for proxy in self:
+            proxy.refuse()

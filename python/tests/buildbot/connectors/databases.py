@@ -88,6 +88,13 @@ def running_master(directory: Path, template: Path, name: str = "m") -> Iterator
         Reactor.wait(master.db.pool.stop)
 
 
+@pytest.fixture
+def master(tmp_path: Path, template: Path) -> Iterator[Master]:
+    """A running master with an empty database."""
+    with running_master(tmp_path, template) as one:
+        yield one
+
+
 def rows(master: Master, table: Any) -> list[tuple[Any, ...]]:
     """All rows of a table of the master's database."""
     with master.db.pool.engine.connect() as connection:

@@ -12,26 +12,14 @@ from buildbot.db.changesources import ChangeSourceAlreadyClaimedError, ChangeSou
 from twisted.internet.defer import Deferred, gatherResults, inlineCallbacks
 
 from holdfast import Client
-from holdfast._wire import calls, changesources_pb2, masters_pb2
 from holdfast.buildbot.connectors import ChangeSourcesConnector
 from holdfast.errors import HoldfastError
-from tests.buildbot.connectors.databases import (
-    Master,
-    Reactor,
-    insert,
-    rows,
-    running_master,
-)
+from holdfast.instance import Instance
+from tests.buildbot.connectors.databases import Master, Reactor, insert, rows, running_master
 from tests.buildbot.connectors.outcome import Outcome, parameters
 from tests.support.scale import report, scale
 
 wait = Reactor.wait
-
-
-@pytest.fixture
-def master(tmp_path: Path, template: Path) -> Iterator[Master]:
-    with running_master(tmp_path, template) as one:
-        yield one
 
 
 @pytest.fixture
@@ -61,23 +49,6 @@ def find(connector: ChangeSourcesConnector, source: str, master: str) -> tuple[i
 def owner(connector: ChangeSourcesConnector, source: int) -> int | None:
     found: int | None = wait(connector.getChangeSource, source).masterid
     return found
-
-
-def lease(client: Client, name: str) -> int:
-    """Opens a lease for a master that is running elsewhere."""
-    request = masters_pb2.OpenLeaseRequest(
-        namespace=client.namespace, name=name, instance=b"i" * 16, ttl_ms=600_000
-    )
-    return client.engine.write(calls.OPEN_LEASE, request).result().lease.lease_id
-
-
-def claim(client: Client, source: str, lease_id: int) -> None:
-    request = changesources_pb2.FindChangeSourceIdRequest(namespace=client.namespace, name=source)
-    found = client.engine.write(calls.FIND_CHANGE_SOURCE_ID, request).result()
-    claiming = changesources_pb2.ClaimRequest(
-        namespace=client.namespace, changesource_id=found.changesource_id, lease_id=lease_id
-    )
-    assert client.engine.write(calls.CLAIM, claiming).result().token
 
 
 # --- Same results as Buildbot's connector -----------------------------------------------------
@@ -126,9 +97,7 @@ def random_call(
     choice: random.Random, known: list[int], masterids: list[int]
 ) -> tuple[str, tuple[Any, ...]]:
     source = choice.choice(known)
-    kind = choice.choices(["find", "claim", "release", "one", "owner", "all"], [2, 5, 3, 2, 1, 3])[
-        0
-    ]
+    [kind] = choice.choices(["find", "claim", "release", "one", "owner", "all"], [2, 5, 3, 2, 1, 3])
     if kind == "find":
         return "findChangeSourceId", (choice.choice(NAMES),)
     if kind == "claim":
@@ -240,7 +209,8 @@ def test_what_a_living_master_holds_is_not_cleared_up(
     sources: ChangeSourcesConnector, client: Client
 ) -> None:
     source, _ = find(sources, "s", "m")
-    claim(client, "s", lease(client, "elsewhere"))
+    lease = client.masters.open_lease("elsewhere", Instance.random(), 600.0)
+    assert client.changesources.claim(lease.id, client.changesources.find_id("s")).token
     wait(sources.setChangeSourceMaster, source, None)
     assert owner(sources, source) == wait(sources.db.masters.findMasterId, "elsewhere")
 
@@ -280,14 +250,9 @@ def test_masters_meet_by_name_under_ids_of_their_own(
     listed = wait(theirs.getChangeSources)
     assert [(one.id, one.name) for one in listed] == [(50, "unrelated"), (their_source, "s")]
     wait(theirs.setChangeSourceMaster, 50, their_masterid)
-    unrelated = wait(sources.getChangeSources, None, wait(master_id_of, sources, "other"))
+    unrelated = wait(sources.getChangeSources, None, wait(sources.db.masters.findMasterId, "other"))
     assert [one.name for one in unrelated] == ["unrelated"]
     assert wait(sources.getChangeSource, unrelated[0].id) == unrelated[0]
-
-
-def master_id_of(connector: ChangeSourcesConnector, name: str) -> Deferred[int]:
-    found: Deferred[int] = connector.db.masters.findMasterId(name)
-    return found
 
 
 # C4

@@ -2,23 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
-
-import pytest
-
 from holdfast.buildbot.connectors import ChangeSourcesConnector, StateConnector
 from holdfast.instance import Instance
-from tests.buildbot.connectors.databases import Master, Reactor, running_master
+from tests.buildbot.connectors.databases import Master, Reactor
 from tests.support.place import Place, give_out
 
 wait = Reactor.wait
-
-
-@pytest.fixture
-def master(tmp_path: Path, template: Path) -> Iterator[Master]:
-    with running_master(tmp_path, template) as one:
-        yield one
 
 
 def test_state_is_kept_in_the_new_cluster(master: Master, place: Place) -> None:

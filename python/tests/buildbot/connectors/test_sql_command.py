@@ -14,10 +14,7 @@ from buildbot.db.model import Model
 
 from holdfast import Client
 from holdfast.buildbot.connectors import StateConnector
-from tests.buildbot.connectors.databases import (
-    Reactor,
-    running_master,
-)
+from tests.buildbot.connectors.databases import Reactor, running_master
 from tests.buildbot.connectors.sql_database import VALUES, Database
 from tests.support.checkout import binary
 from tests.support.cluster import Cluster
@@ -68,9 +65,7 @@ def command(cluster: Cluster, namespace: str) -> Command:
 
 # S7
 def test_a_database_goes_through_a_cluster(
-    command: Command,
-    full: Database,
-    empty: Database,
+    command: Command, full: Database, empty: Database
 ) -> None:
     imported = command.ok("import", "--from-buildbot-sql", full.url)
     assert (imported["rows"], imported["written"]) == (str(ROWS), str(ROWS))
@@ -86,11 +81,7 @@ def test_a_database_goes_through_a_cluster(
 
 # S7 B4
 def test_masters_find_what_was_moved_in(
-    command: Command,
-    full: Database,
-    client: Client,
-    tmp_path: Path,
-    template: Path,
+    command: Command, full: Database, client: Client, tmp_path: Path, template: Path
 ) -> None:
     command.ok("import", "--from-buildbot-sql", full.url)
     with running_master(tmp_path, template) as master:
@@ -105,9 +96,7 @@ def test_masters_find_what_was_moved_in(
 
 # S7 G11
 def test_contradictions_are_refused_on_both_ways(
-    command: Command,
-    full: Database,
-    empty: Database,
+    command: Command, full: Database, empty: Database
 ) -> None:
     command.ok("import", "--from-buildbot-sql", full.url)
     command.ok("set", "HgPoller/poller", "nan", "2")
@@ -132,10 +121,7 @@ def test_contradictions_are_refused_on_both_ways(
 
 
 # S7 G9
-def test_what_the_cluster_does_not_take_is_named(
-    command: Command,
-    full: Database,
-) -> None:
+def test_what_the_cluster_does_not_take_is_named(command: Command, full: Database) -> None:
     full.insert(Model.object_state, {"objectid": 2, "name": "", "value_json": "1"})
     exit_code, error = command.refused("import", "--from-buildbot-sql", full.url)
     assert (exit_code, error["code"]) == (2, "bad-request")
@@ -144,9 +130,7 @@ def test_what_the_cluster_does_not_take_is_named(
 
 # G11
 def test_what_cannot_be_run_or_read_is_told_apart(
-    command: Command,
-    full: Database,
-    tmp_path: Path,
+    command: Command, full: Database, tmp_path: Path
 ) -> None:
     missing = f"sqlite:///{tmp_path}/missing.sqlite"
     exit_code, error = command.refused("import", "--from-buildbot-sql", missing)

@@ -15,17 +15,10 @@ from buildbot.db.state import StateConnectorComponent
 from twisted.internet.defer import Deferred, gatherResults, inlineCallbacks
 
 from holdfast import Client
-from holdfast._wire import calls, changesources_pb2, masters_pb2, state_pb2
 from holdfast._wire.common_pb2 import Fence
 from holdfast.buildbot.connectors import LOCAL_KEYS, ChangeSourcesConnector, StateConnector
 from holdfast.errors import BadRequest, HoldfastError, StaleFence
-from tests.buildbot.connectors.databases import (
-    Master,
-    Reactor,
-    insert,
-    rows,
-    running_master,
-)
+from tests.buildbot.connectors.databases import Master, Reactor, insert, rows, running_master
 from tests.buildbot.connectors.outcome import Outcome, parameters
 from tests.support.cluster import Cluster
 from tests.support.scale import HANG, NEVER, bound, report, scale
@@ -34,42 +27,19 @@ wait = Reactor.wait
 
 
 @pytest.fixture
-def master(tmp_path: Path, template: Path) -> Iterator[Master]:
-    with running_master(tmp_path, template) as one:
-        yield one
-
-
-@pytest.fixture
 def state(master: Master, client: Client) -> StateConnector:
     return StateConnector(master.db.state, client)
 
 
-def cluster_id(client: Client, name: str, class_name: str) -> int:
-    request = state_pb2.GetObjectIdRequest(
-        namespace=client.namespace, name=name, class_name=class_name
-    )
-    return client.engine.write(calls.GET_OBJECT_ID, request).result().object_id
-
-
 def put(client: Client, name: str, class_name: str, key: str, value: bytes) -> None:
     """Writes a value as another client would."""
-    request = state_pb2.SetStateRequest(
-        namespace=client.namespace,
-        object_id=cluster_id(client, name, class_name),
-        name=key,
-        value=value,
-    )
-    assert client.engine.write(calls.SET_STATE, request).result().written
+    assert client.state.set(client.state.get_object_id(name, class_name), key, value).written
 
 
 def stored(client: Client, name: str, class_name: str) -> dict[str, bytes]:
     """The values of an object in the cluster."""
-    request = state_pb2.ListStateRequest(
-        namespace=client.namespace, object_id=cluster_id(client, name, class_name)
-    )
-    listed = client.engine.read(calls.LIST_STATE, request).result()
-    assert not listed.more
-    return {item.name: item.value for item in listed.items}
+    items = client.state.list_state(client.state.get_object_id(name, class_name))
+    return {item.name: item.value for item in items}
 
 
 # --- Same results as Buildbot's connector -----------------------------------------------------
@@ -531,24 +501,14 @@ class Fenced(StateConnector):
 
 # S8
 def test_writes_are_refused_once_their_claim_has_moved_on(master: Master, client: Client) -> None:
-    engine, namespace = client.engine, client.namespace
-    find = changesources_pb2.FindChangeSourceIdRequest(namespace=namespace, name="source")
-    source = engine.write(calls.FIND_CHANGE_SOURCE_ID, find).result().changesource_id
-    named = masters_pb2.FindMasterIdRequest(namespace=namespace, name="m")
-    owner = engine.write(calls.FIND_MASTER_ID, named).result().master_id
-
-    def give(master_id: int | None) -> int:
-        request = changesources_pb2.SetChangeSourceMasterRequest(
-            namespace=namespace, changesource_id=source, master_id=master_id
-        )
-        return engine.write(calls.SET_CHANGE_SOURCE_MASTER, request).result().token
-
+    sources = client.changesources
+    source, owner = sources.find_id("source"), client.masters.find_id("m")
     state = Fenced(master.db.state, client)
-    state.under = Fence(changesource_id=source, token=give(owner))
+    state.under = Fence(changesource_id=source, token=sources.set_master(source, owner))
     objectid = wait(state.getObjectId, "o", "C")
     wait(state.setState, objectid, "k", 1)
-    give(None)
-    give(owner)
+    sources.set_master(source, None)
+    sources.set_master(source, owner)
     with pytest.raises(StaleFence):
         wait(state.setState, objectid, "k", 2)
     with pytest.raises(StaleFence):

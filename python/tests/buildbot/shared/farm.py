@@ -15,7 +15,7 @@ import urllib.request
 
 import sqlalchemy as sa
 
-from tests.buildbot.masters import BUILDBOT, Master
+from tests.buildbot.masters import Master
 from tests.support.cluster import wait_until
 from tests.support.ports import reserved
 from tests.support.proxy import Proxy
@@ -93,10 +93,6 @@ class Host(Master):
         return "".join(log.partition("Traceback")[1:])[:4000]
 
     @property
-    def is_running(self):
-        return self.process is not None and self.process.poll() is None
-
-    @property
     def id(self):
         found = self.farm.sql("SELECT id, name FROM masters")
         return next(id_ for id_, name in found if name.endswith(str(self.path)))
@@ -154,9 +150,7 @@ class Farm:
         self.hosts = [Host(self, name, dict(options)) for name, options in hosts.items()]
 
     def __enter__(self):
-        upgrade = [*BUILDBOT, "upgrade-master", str(self.hosts[0].path)]
-        done = subprocess.run(upgrade, env=self.site.env(), capture_output=True, text=True)
-        assert done.returncode == 0, done.stdout + done.stderr
+        self.site.run("upgrade-master", str(self.hosts[0].path))
         return self
 
     def __exit__(self, *_):

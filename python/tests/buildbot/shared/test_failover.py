@@ -11,18 +11,13 @@ import time
 
 import pytest
 
-from tests.buildbot.masters import Repository, now
+from tests.buildbot.masters import now
 from tests.support.scale import HANG, bound, report, scale, summary
 
 from .farm import GRACE, LEASE, RETRY, SUCCESS
 
 EXIT_TAKEN_OVER = 75
 _numbers = itertools.count()
-
-
-@pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    return Repository(tmp_path_factory.mktemp("failover") / "repository")
 
 
 @pytest.fixture(scope="module")

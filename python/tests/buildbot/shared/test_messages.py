@@ -8,15 +8,10 @@ import time
 
 import pytest
 
-from tests.buildbot.masters import Repository, now
+from tests.buildbot.masters import now
 from tests.support.scale import HANG, bound, report, scale, summary
 
 from .farm import CANCELLED, RETRY, SUCCESS
-
-
-@pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    return Repository(tmp_path_factory.mktemp("messages") / "repository")
 
 
 @pytest.fixture(scope="module")

@@ -9,18 +9,12 @@ import pytest
 import sqlalchemy as sa
 
 from holdfast.buildbot.shared.reports import IN_FLIGHT_MAX, PAGE
-from tests.buildbot.masters import Repository
 from tests.support.scale import HANG
 
 PERIODIC = """[schedulers.Periodic(
     name="periodic", builderNames=["quick"], periodicBuildTimer=3600, onlyIfChanged=True,
     change_filter=util.ChangeFilter(project="periodic"),
 ), schedulers.NightlyTriggerable(name="nightly", builderNames=["quick"], month=2, dayOfMonth=29)]"""
-
-
-@pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    return Repository(tmp_path_factory.mktemp("schedulers") / "repository")
 
 
 @pytest.fixture(scope="module")

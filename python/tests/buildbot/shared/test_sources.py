@@ -9,7 +9,7 @@ import signal
 import pytest
 
 from tests.buildbot.forge import Forge
-from tests.buildbot.masters import Repository, now
+from tests.buildbot.masters import now
 from tests.support.scale import HANG, expiring
 
 POLL_LIMIT = expiring(2) * 3
@@ -31,11 +31,6 @@ def receive():
 def forge():
     with contextlib.closing(Forge()) as started:
         yield started
-
-
-@pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    return Repository(tmp_path_factory.mktemp("sources") / "repository")
 
 
 @pytest.fixture(scope="module")
